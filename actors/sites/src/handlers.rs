@@ -6,6 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use muster_actors::extension::DeliveryContext;
 use muster_actors::other_sites::SiteConnection;
 use muster_proto::site::{Partition, SiteId};
+use muster_proto::store::Write;
 use serde_json::Value;
 
 use crate::LocalSite;
@@ -19,7 +20,7 @@ pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
 /// A [`SiteNotice`] without its type.
 pub struct NoticeHandler {
     /// Decodes a notice and returns the work that applies it.
-    pub apply: fn(Arc<LocalSite>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>,
+    pub apply: fn(Arc<LocalSite>, SiteId, Partition, Write, Value) -> serde_json::Result<NoticeWork>,
     /// Decodes a notice and calls [`SiteNotice::refuse`].
     pub refuse: fn(&Arc<LocalSite>, Value, &DeliveryContext),
 }
@@ -97,11 +98,11 @@ impl LocalSite {
 
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
     let handler = NoticeHandler {
-        apply: |local, from, partition, notice| {
+        apply: |local, from, partition, fence, notice| {
             let notice = jid::untrusted(|| serde_json::from_value::<N>(notice))?;
             Ok(Box::pin(async move {
                 match local.homes.check_sender(from, N::NAME, notice.senders()).await {
-                    Ok(()) => notice.apply(local, from, partition).await,
+                    Ok(()) => notice.apply(local, from, partition, fence).await,
                     // The audit log has the refusal, and later entries must not wait.
                     Err(_) => Ok(()),
                 }

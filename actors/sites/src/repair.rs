@@ -18,6 +18,7 @@ use muster_proto::session::Session;
 use muster_proto::site::repair::{Repair, RepairStep};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, Site, SiteId};
+use muster_proto::store::Write;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -190,7 +191,13 @@ impl SiteNotice for Resync {
         Senders::All
     }
 
-    async fn apply(self, local: Arc<LocalSite>, from: SiteId, partition: Partition) -> Result<(), HomeError> {
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        partition: Partition,
+        _: Write,
+    ) -> Result<(), HomeError> {
         let mut work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
         if !self.lost_senders.is_empty() {
             // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
@@ -207,7 +214,13 @@ impl SiteNotice for Refresh {
         Senders::All
     }
 
-    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        _: Partition,
+        _: Write,
+    ) -> Result<(), HomeError> {
         local
             .repairs
             .request_repair_everywhere(from, RepairWork { refresh: self.partitions, ..RepairWork::default() })

@@ -225,6 +225,7 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
 /// Removes the rights that an account of another site has here. `resume` notifies the holders that do not confirm now.
 ///
 /// `version` is that of the account's record in the home registry. A higher version belongs to a new account.
+/// The store records the removal only if `condition` holds.
 ///
 /// # Errors
 /// The store failed, and the removal is not recorded.
@@ -233,9 +234,11 @@ pub async fn forget_removed(
     address: &BareJid,
     removed_at: Timestamp,
     version: u64,
+    condition: Option<Write>,
 ) -> Result<(), StoreError> {
     let record = REMOVALS.set(address.domain().as_str(), &elsewhere_field(address), &version);
-    host.write(vec![TOMBSTONE.put(tombstone(address), &removed_at.0), record]).await?;
+    let writes = [TOMBSTONE.put(tombstone(address), &removed_at.0), record];
+    host.write(condition.into_iter().chain(writes).collect()).await?;
     let Ok(lock) = Lock::try_take(host, address.as_str()).await else { return Ok(()) };
     if let Err(error) = complete_elsewhere(&lock.fence(host), address, &lock).await {
         tracing::warn!(?error, "the rights of a removed account of another site will be removed later");
@@ -255,7 +258,7 @@ pub async fn forget_lost(host: &impl AccountEnvironment, address: &BareJid, vers
             return Err(AccountError::NotPurged);
         }
     }
-    Ok(forget_removed(host, address, host.now(), version).await?)
+    Ok(forget_removed(host, address, host.now(), version, None).await?)
 }
 
 /// Whether [`forget_removed`] has begun for this account, and is not complete.

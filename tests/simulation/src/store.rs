@@ -47,6 +47,8 @@ struct Shared {
     writers: Commits,
     /// The entries that nodes have appended to logs, with the times of their commits. `None`: the store does not record them.
     appends: Mutex<Option<Vec<(Instant, Write)>>>,
+    /// The tables of [`Store::record_batches`], and the batches that have written to them.
+    recorded: Mutex<(Vec<&'static str>, Vec<Batch>)>,
     /// The number of batches that nodes have written.
     batches: AtomicUsize,
     /// The number of queries that nodes have sent.
@@ -76,6 +78,7 @@ impl Default for Store {
             losses: AtomicU64::new(0),
             writers: Commits::default(),
             appends: Mutex::default(),
+            recorded: Mutex::default(),
             batches: AtomicUsize::new(0),
             queries: AtomicUsize::new(0),
             jitter_max: AtomicU64::new(2),
@@ -210,6 +213,28 @@ impl Store {
         self.0.appends.lock().take().unwrap_or_default()
     }
 
+    /// Records the batches that nodes write to these tables from now on.
+    pub fn record_batches(&self, tables: &[&'static str]) {
+        self.0.recorded.lock().0 = tables.to_vec();
+    }
+
+    /// Ends that recording, and returns the batches.
+    pub fn take_batches(&self) -> Vec<Batch> {
+        std::mem::take(&mut *self.0.recorded.lock()).1
+    }
+
+    /// Writes a recorded batch, as if it arrived only now. Returns whether the store accepts it.
+    pub async fn write_late(&self, batch: Batch) -> bool {
+        self.0.memory.write(batch).await.is_ok()
+    }
+
+    fn record_batch(&self, batch: &Batch) {
+        let (tables, batches) = &mut *self.0.recorded.lock();
+        if batch.writes.iter().any(|write| tables.contains(&write.key().collection)) {
+            batches.push(batch.clone());
+        }
+    }
+
     /// The number of batches that nodes have written.
     pub fn batches(&self) -> usize {
         self.0.batches.load(Ordering::Relaxed)
@@ -245,6 +270,7 @@ impl Store {
         let is_recorded =
             |write: &&Write| matches!(write, Write::Append(..)) && self.0.appends.lock().is_some();
         let appends = Vec::from_iter(batch.writes.iter().filter(is_recorded).cloned());
+        self.record_batch(&batch);
 
         self.0.memory.write(batch).await?;
 

@@ -44,11 +44,17 @@ impl SiteNotice for Memberships {
         Senders::HomeOf(&self.room)
     }
 
-    async fn apply(self, local: Arc<LocalSite>, _: SiteId, _: Partition) -> Result<(), HomeError> {
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        _: SiteId,
+        _: Partition,
+        fence: Write,
+    ) -> Result<(), HomeError> {
         let write = |(account, is_member): (BareJid, bool)| {
             MEMBERSHIPS.set_or_remove(account, &self.room, is_member.then_some(&()))
         };
-        let writes = self.accounts.into_iter().map(write).collect();
+        let writes = [fence].into_iter().chain(self.accounts.into_iter().map(write)).collect();
         Ok(local.providers.write(writes).await?)
     }
 }
@@ -69,10 +75,16 @@ impl SiteNotice for ForgetAccount {
         Senders::HomeOf(&self.account)
     }
 
-    async fn apply(self, local: Arc<LocalSite>, _: SiteId, _: Partition) -> Result<(), HomeError> {
-        let forgotten =
-            accounts::forget_removed(&local.accounts.service(), &self.account, self.removed_at, self.version)
-                .await;
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        _: SiteId,
+        _: Partition,
+        fence: Write,
+    ) -> Result<(), HomeError> {
+        let Self { account, removed_at, version } = self;
+        let service = local.accounts.service();
+        let forgotten = accounts::forget_removed(&service, &account, removed_at, version, Some(fence)).await;
         // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
         forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
     }

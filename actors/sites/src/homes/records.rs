@@ -112,7 +112,13 @@ impl SiteNotice for NewRecord {
         Senders::Checked
     }
 
-    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        _: Partition,
+        _: Write,
+    ) -> Result<(), HomeError> {
         local.homes.keep_records(from, vec![self.0]).await.map(drop)
     }
 }

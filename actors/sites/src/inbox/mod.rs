@@ -74,6 +74,8 @@ pub(crate) struct InboxHandle {
     confirmable: Notify,
     /// An entry waits for a write of the cursor.
     cursor_awaited: Notify,
+    /// The fence of the last notice, if that notice has succeeded.
+    notice_fence: Mutex<Option<Write>>,
 }
 
 impl InboxHandle {

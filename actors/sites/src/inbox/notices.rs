@@ -1,5 +1,8 @@
 //! Applies the notices of an inbox. A notice that cannot be read, or is always rejected, is set aside.
 //! A notice that waits for a node, a lock, another site or the store is repeated without a limit.
+//!
+//! An inbox stores a random token before its first notice, and after each failure. The writes of a notice require that token.
+//! So the store refuses the late write of an earlier inbox or attempt.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -7,9 +10,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use muster_actors::extension::DeliveryContext;
+use muster_actors::storage::Batch;
 use muster_backoff::Backoff;
+use muster_cluster::simulation;
+use muster_proto::accounts::LOCK;
 use muster_proto::site::entry::Content;
-use muster_proto::store::StoreError;
+use muster_proto::site::inbox;
+use muster_proto::store::{Codec, StoreError, Write};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -91,19 +98,22 @@ impl InboxTask {
         let site = self.local.logs.site_label(self.site);
         let outage = muster_metrics::Outage::of("site notices", &site);
         loop {
-            let Ok(work) = (handler.apply)(self.local.clone(), self.site, self.partition, notice.clone())
-            else {
-                return Ok(false);
+            let fence = self.take_fence().await;
+            // A successor closes this inbox before it stores its token. So only the newest inbox uses the newest token.
+            self.check_open()?;
+            let attempt = match fence {
+                Ok(fence) => self.attempt_notice(handler, notice, fence).await,
+                Err(error) => Err(NoticeError::Home(error.into())),
             };
-            let error = match AssertUnwindSafe(work).catch_unwind().await {
-                Ok(Ok(())) => {
+
+            let error = match attempt {
+                Ok(is_readable) => {
                     if let Some(seconds) = outage.ends() {
                         tracing::info!(site, seconds, "changes from another site are applied again");
                     }
-                    return Ok(true);
+                    return Ok(is_readable);
                 }
-                Ok(Err(error)) => NoticeError::Home(error),
-                Err(_) => NoticeError::Panic,
+                Err(error) => error,
             };
             if !self.local.store_outage.is_ongoing() && outage.begins() {
                 tracing::warn!(site, name, %error, "a change from another site cannot be applied; later messages wait for it");
@@ -113,6 +123,39 @@ impl InboxTask {
             sleep(pause).await;
             self.check_open()?;
         }
+    }
+
+    /// Applies a notice once. Returns `false` if this version cannot read it.
+    async fn attempt_notice(
+        &self,
+        handler: &NoticeHandler,
+        notice: &Value,
+        fence: Write,
+    ) -> Result<bool, NoticeError> {
+        let work =
+            (handler.apply)(self.local.clone(), self.site, self.partition, fence.clone(), notice.clone());
+        let Ok(work) = work else { return Ok(false) };
+
+        let applied = AssertUnwindSafe(work).catch_unwind().await.map_err(|_| NoticeError::Panic)?;
+        applied.map_err(NoticeError::Home)?;
+
+        *self.handle.notice_fence.lock() = Some(fence);
+        Ok(true)
+    }
+
+    /// Takes the fence of the previous notice, or stores a new token.
+    async fn take_fence(&self) -> Result<Write, StoreError> {
+        let previous = self.handle.notice_fence.lock().take();
+        if let Some(fence) = previous {
+            return Ok(fence);
+        }
+
+        let tokens = LOCK.with(Codec::JSON);
+        let name = format!("notices@{}", inbox::owner(self.site, self.partition));
+        let token: u64 = simulation::random();
+
+        self.local.storage.write(Batch::unfenced(vec![tokens.put(&name, &token)])).await?;
+        Ok(tokens.require(&name, &token))
     }
 }
 

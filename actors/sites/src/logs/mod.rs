@@ -24,6 +24,7 @@ use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Backlog, Outbox, Status};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
+use muster_proto::store::Write;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -51,11 +52,14 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     /// Applies the notice at the receiving site, after all earlier entries of its partition are safe. Later entries wait.
     /// The inbox repeats the notice after an error and after a failover, so it must be idempotent.
     /// The inbox sets a notice aside that keeps failing. An error of an unavailable store does not count.
+    ///
+    /// `fence` is a condition that fails after another attempt has begun. A write that can replace newer data must begin with it.
     fn apply(
         self,
         local: Arc<LocalSite>,
         from: SiteId,
         partition: Partition,
+        fence: Write,
     ) -> impl Future<Output = Result<(), HomeError>>;
 
     /// Informs the senders of the stanzas in a notice that is set aside.

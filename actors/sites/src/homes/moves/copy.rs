@@ -53,7 +53,13 @@ impl SiteNotice for CopiedRows {
         Senders::Checked
     }
 
-    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        _: Partition,
+        _: Write,
+    ) -> Result<(), HomeError> {
         local.homes.receive_rows(from, self).await
     }
 }
@@ -175,13 +181,14 @@ impl Homes {
             let index =
                 references::of_holder(&*self.storage, address, room.as_deref(), &self.options.load_full())
                     .await?;
+            let condition = self.require_incoming(address, begun).await?;
             for some in index.chunks(INDEX_WRITES_MAX) {
-                self.write_unfenced(some.to_vec()).await?;
+                self.write_unfenced(condition.iter().chain(some).cloned().collect()).await?;
             }
             let external =
                 mirror::read(&self.accounts.service(), address).await?.and_then(|found| found.external);
             if let Some(notice) = mirror::change_notice(address, external.as_ref()) {
-                self.write_unfenced(vec![notice]).await?;
+                self.write_unfenced(condition.into_iter().chain([notice]).collect()).await?;
             }
             self.forget_loaded(&entry).await?;
             self.set_incoming(&entry, IncomingCopy { version, is_complete: true }).await?;

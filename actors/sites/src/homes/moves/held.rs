@@ -111,6 +111,7 @@ impl SiteNotice for HeldEntries {
         local: Arc<LocalSite>,
         from: SiteId,
         partition: Partition,
+        fence: Write,
     ) -> Result<(), HomeError> {
         if let Some(entry) =
             self.entry.clone().filter(|it| local.homes.record_in_use(&it.address) < Some(it.record))
@@ -129,7 +130,7 @@ impl SiteNotice for HeldEntries {
                 self.entries.push(held);
             }
         }
-        local.homes.deliver_held(self, from, partition).await
+        local.homes.deliver_held(self, from, partition, Some(fence)).await
     }
 
     fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
@@ -445,7 +446,7 @@ impl Homes {
         let pass = async |(partition, entries)| {
             let notice = HeldEntries { address: address.clone(), entry: entry.clone(), now: now(), entries };
             if home == me {
-                self.deliver_held(notice, me, partition).await
+                self.deliver_held(notice, me, partition, None).await
             } else {
                 self.notify_sites(&[home], partition, &notice).await
             }
@@ -461,6 +462,7 @@ impl Homes {
         notice: HeldEntries,
         site: SiteId,
         partition: Partition,
+        fence: Option<Write>,
     ) -> Result<(), HomeError> {
         let HeldEntries { address, entry, now: sent_at, entries } = notice;
         let (producer, partition) =
@@ -499,12 +501,12 @@ impl Homes {
         });
         delivered.await.map_err(|_| HomeError::busy("The receiver has not confirmed its held stanzas."))?;
         let cursor = Cursor { producer, number: last };
-        match stored.iter().any(|stored| stored.covers(cursor)) {
-            true => Ok(()),
-            false => Ok(self
-                .write_unfenced(vec![receipts::write(address.as_str(), site, partition, cursor)])
-                .await?),
+        if stored.iter().any(|stored| stored.covers(cursor)) {
+            return Ok(());
         }
+
+        let receipt = receipts::write(address.as_str(), site, partition, cursor);
+        Ok(self.write_unfenced(fence.into_iter().chain([receipt]).collect()).await?)
     }
 
     fn deliver_entry(

@@ -1,7 +1,10 @@
 //! What the users of other sites notice after a backlog has expired, and after a site has restarted or was recovered.
 
+use muster_actors::System;
 use muster_proto::BareJid;
+use muster_proto::accounts::Operation;
 use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::room::MEMBERSHIPS;
 use muster_proto::session::roster::{REQUESTS, ROSTER};
 use muster_proto::store::Key;
 
@@ -146,5 +149,63 @@ fn subscriptions_agree_after_a_recovery_and_only_the_primary_site_restores_them(
                 [subscription(&world, &juliet, contact).await, subscription(&world, contact, &juliet).await];
             assert_eq!(both, [(exists, exists); 2], "{}", contact.address);
         }
+    });
+}
+
+/// Regression: a late write of an earlier inbox restored an entry that a later notice had removed.
+#[test]
+fn a_late_write_of_a_notice_does_not_undo_a_later_notice() {
+    simulate(Layout { nodes: [1, 1, 1], ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let juliet = world.user(PADUA, "juliet").await.bare().to_owned();
+        let hall = room("hall");
+        let store = world.site(PADUA).store;
+        let change_affiliation = async |affiliation| {
+            let item = format!("<item jid='{juliet}' affiliation='{affiliation}'/>");
+            let query = format!("<query xmlns='http://jabber.org/protocol/muc#admin'>{item}</query>");
+            assert!(romeo.ask("set", &hall, &query).await.has("type='result'"));
+            sleep(seconds(10)).await;
+        };
+        let address = BareJid::new(&hall).unwrap();
+        let is_listed = async || store.select(MEMBERSHIPS.get(&juliet, &address)).await.is_some();
+        romeo.enter(&hall, "R").await;
+
+        store.record_batches(&[MEMBERSHIPS.name]);
+        change_affiliation("member").await;
+        let late = store.take_batches().pop().unwrap();
+        assert!(is_listed().await);
+
+        world.restart(PADUA).await;
+        change_affiliation("none").await;
+        assert!(!is_listed().await);
+
+        assert!(!store.write_late(late).await);
+        assert!(!is_listed().await);
+    });
+}
+
+/// Regression: a late write of an earlier inbox replaced the time of the last removal of a name.
+#[test]
+fn a_late_write_of_a_removal_does_not_undo_a_later_removal() {
+    simulate(Layout { nodes: [1, 1, 1], ..Layout::default() }, async |world| {
+        let store = world.site(PADUA).store;
+        let create_and_remove = async || {
+            world.create_account(VERONA, "tybalt").await.unwrap();
+            let address = BareJid::new(&account("tybalt")).unwrap();
+            let remove =
+                async move |system: System| Operation::Remove.run(&system.accounts(), &address).await.is_ok();
+            assert_eq!(world.on_site(VERONA, remove).await, Some(true));
+            sleep(seconds(120)).await;
+        };
+
+        store.record_batches(&["tombstone"]);
+        create_and_remove().await;
+        let late = store.take_batches().pop().unwrap();
+
+        world.restart(PADUA).await;
+        sleep(seconds(10)).await;
+        create_and_remove().await;
+
+        assert!(!store.write_late(late).await);
     });
 }
