@@ -58,6 +58,7 @@ pub fn register_requests(local: &Arc<LocalSite>) {
     requests.register::<crate::copy::RunPass>(copy);
     requests.register::<crate::repair::BeginRepair>(repairs);
     requests.register::<crate::repair::IsRepaired>(repairs);
+    requests.register::<crate::repair::lost_rooms::LeaveRooms>(repairs);
 }
 
 /// The notices that this site applies, by name.

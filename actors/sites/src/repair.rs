@@ -3,6 +3,8 @@
 //! A node that may have dropped presence appends [`Resync`] to each partition. The other site doubts the senders of that
 //! partition, and answers with [`Refresh`]. Each node visits its own entities at a limited rate, and merges requests that overlap.
 
+pub(crate) mod lost_rooms;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -23,6 +25,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use self::lost_rooms::{LeaveState, LostRooms};
 use crate::LocalSite;
 use crate::Logs;
 use crate::homes::HomeError;
@@ -73,8 +76,6 @@ pub struct RepairWork {
     pub doubt: Partitions,
     /// The senders of this site that refresh.
     pub refresh: Partitions,
-    /// The slots of the other site's rooms that clients leave.
-    pub lost_rooms: BTreeSet<Slot>,
 }
 
 /// A node of this site takes part in a repair with another site.
@@ -121,8 +122,6 @@ struct NodeWork {
     resyncs: bool,
     /// Clients repeat the probes that they have sent since this time.
     probes_since: Option<ClusterTime>,
-    /// The site was recovered.
-    leaves_rooms: bool,
     /// The site was removed.
     forgets: bool,
 }
@@ -140,10 +139,8 @@ impl NodeWork {
     fn merge(&mut self, other: Self) {
         self.asked.doubt.0 |= other.asked.doubt.0;
         self.asked.refresh.0 |= other.asked.refresh.0;
-        self.asked.lost_rooms.extend(other.asked.lost_rooms);
         self.resyncs |= other.resyncs;
         self.probes_since = self.probes_since.into_iter().chain(other.probes_since).min();
-        self.leaves_rooms |= other.leaves_rooms;
         self.forgets |= other.forgets;
     }
 }
@@ -151,8 +148,9 @@ impl NodeWork {
 crate::parts::part! {
     /// The repairs of this node.
     pub struct Repairs(logs: Arc<Logs>)
-    uses cluster, executors, handovers, kinds, membership, options, requests, router, sites, tasks {
+    uses cluster, executors, handovers, kinds, lifecycle, membership, options, requests, router, sites, tasks {
         state: Mutex<RepairState>,
+        leaving: LeaveState,
     }
 }
 
@@ -198,12 +196,17 @@ impl SiteNotice for Resync {
         partition: Partition,
         _: Write,
     ) -> Result<(), HomeError> {
-        let mut work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
-        if !self.lost_senders.is_empty() {
-            // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
-            (work.lost_rooms, work.refresh) = (self.lost_senders, Partitions::ALL);
+        let work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
+        if self.lost_senders.is_empty() {
+            return local.repairs.request_repair_everywhere(from, work).await;
         }
-        local.repairs.request_repair_everywhere(from, work).await
+
+        // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
+        local
+            .repairs
+            .request_repair_everywhere(from, RepairWork { refresh: Partitions::ALL, ..work })
+            .await?;
+        local.repairs.leave_rooms_everywhere(from, LostRooms::InSlots(self.lost_senders)).await
     }
 }
 
@@ -256,7 +259,8 @@ impl Repairs {
             match generations.get(&site) {
                 None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
                 Some(new) if *new > old => {
-                    self.add_repair(site, NodeWork { leaves_rooms: true, ..NodeWork::both_ways() })
+                    self.leave_rooms_after_recovery(site, *new);
+                    self.add_repair(site, NodeWork::both_ways());
                 }
                 Some(_) => {}
             }
@@ -405,30 +409,14 @@ impl RepairTask {
         }
     }
 
-    fn begin(&mut self, repairs: &Arc<Repairs>, mut work: NodeWork) {
+    fn begin(&mut self, repairs: &Arc<Repairs>, work: NodeWork) {
         let site = self.site;
-        // Clients enter their rooms again, so these steps are never repeated.
-        let lost = std::mem::take(&mut work.asked.lost_rooms);
-        let leaves_rooms = std::mem::take(&mut work.leaves_rooms);
         self.begun.0.merge(work.clone());
-        let visit_all = |step, mut all: Visits| call(repairs, site, &mut all, usize::MAX, step);
         if work.forgets {
             let all =
                 [repairs.senders_in::<Session>(Partitions::ALL), repairs.senders_in::<Room>(Partitions::ALL)];
-            return visit_all(RepairStep::Forget(repairs.addresses_of_removed(site)), all.concat().into());
-        }
-        if leaves_rooms {
-            visit_all(RepairStep::Recovered, repairs.senders_in::<Session>(Partitions::ALL).into());
-        }
-        if !lost.is_empty() {
-            let node = repairs.clone();
-            let is_lost = move |room: &BareJid| {
-                lost.contains(&Slot::of(room.as_str().as_bytes())) && node.options.load().is_at(room, site)
-            };
-            visit_all(
-                RepairStep::LeaveRooms(Arc::new(is_lost)),
-                repairs.senders_in::<Session>(Partitions::ALL).into(),
-            );
+            let step = RepairStep::Forget(repairs.addresses_of_removed(site));
+            return call(repairs, site, &mut all.concat().into(), usize::MAX, step);
         }
         for partition in Partition::all().filter(|_| work.resyncs) {
             repairs.logs.notify_site(site, partition, &Resync::default(), DeliveryContext::default());

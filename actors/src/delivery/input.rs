@@ -4,6 +4,7 @@ use jid::BareJid;
 use muster_proto::classify::{Content, classify};
 use muster_proto::machine::{Input, Order, SessionId, SessionRequest};
 use muster_proto::session::SmEvent;
+use muster_proto::site::repair::RepairStep;
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
 use crate::poison::Fingerprint;
@@ -86,7 +87,12 @@ pub(crate) fn is_closing(input: &Input) -> bool {
 
 /// Whether the input reports a loss. No sender repeats such an input after a refusal.
 pub(crate) fn is_loss(input: &Input) -> bool {
-    matches!(input, Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_))
+    match input {
+        Input::Repair(repair) => {
+            matches!(repair.step, RepairStep::LeaveRooms(_) | RepairStep::Recovered | RepairStep::Forget(_))
+        }
+        _ => matches!(input, Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_)),
+    }
 }
 
 /// Whether the input is a message to all occupants of a room.

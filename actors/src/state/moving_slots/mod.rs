@@ -277,7 +277,7 @@ impl Handovers {
     }
 
     /// The epoch of the last view that was applied completely.
-    pub(crate) fn applied_epoch(&self) -> Epoch {
+    pub fn applied_epoch(&self) -> Epoch {
         Epoch(self.applied_epoch.load(Ordering::Acquire))
     }
 

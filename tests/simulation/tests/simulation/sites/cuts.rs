@@ -1,6 +1,7 @@
 //! Presence and rooms during and after a cut, and after a site has lost its live state.
 
 use muster_proto::options::Options;
+use tokio::time::timeout;
 
 use super::*;
 
@@ -395,6 +396,89 @@ fn occupants_enter_again_after_stanzas_of_their_room_have_expired() {
         juliet.enter(&hall, "J").await;
         assert_eq!(presence_of(&romeo, &format!("{hall}/J")).await, [false, true]);
         assert!(juliet.take().iter().all(|it| !it.has(UNAVAILABLE)));
+    });
+}
+
+/// Six clients at this node of Mantua, in a room of another site. Their sessions are on both nodes.
+async fn guests_in(world: &World, hall: &str, node: usize) -> Vec<User> {
+    let mut guests = vec![];
+    for number in 0..6 {
+        let name = format!("mantua-guest{number}");
+        drop(world.user(MANTUA, &name).await);
+        guests.push(world.connect(MANTUA, node, &name, "r").await.unwrap());
+        guests[number].enter(hall, &name).await;
+    }
+    settle(&Vec::from_iter(&guests)).await;
+    guests
+}
+
+/// Regression: the inbox confirmed the notice of the loss before the sessions had left the room.
+#[test]
+fn occupants_learn_of_lost_traffic_if_their_node_dies_during_the_repair() {
+    let layout = Layout {
+        nodes: [1, 2, 1],
+        configure: |_, options| options.links.backlog_seconds_max = 60,
+        ..Layout::default()
+    };
+    for (dead, millis) in [(0, 42), (1, 42), (0, 200), (1, 200)] {
+        simulate(layout.clone(), async move |world| {
+            let romeo = world.user(VERONA, "romeo").await;
+            let hall = room("hall");
+            romeo.enter(&hall, "R").await;
+            assert!(world.wait_home(&hall, VERONA, seconds(10)).await);
+            let guests = guests_in(&world, &hall, 1 - dead).await;
+
+            world.cut(VERONA, MANTUA);
+            sleep(seconds(20)).await;
+            romeo.say(&hall, "lost");
+            sleep(seconds(200)).await;
+            world.heal();
+
+            let reports_loss = || {
+                let written = world.links.written(VERONA, MANTUA);
+                written.split("lost_senders\":[").skip(1).any(|slots| !slots.starts_with(']'))
+            };
+            timeout(seconds(30), async {
+                while !reports_loss() {
+                    sleep(Duration::from_millis(2)).await;
+                }
+            })
+            .await
+            .unwrap();
+            sleep(Duration::from_millis(millis)).await;
+            world.site(MANTUA).nodes.kill(dead, true);
+
+            for guest in &guests {
+                guest.expect_all(&[UNAVAILABLE, "code='110'", "code='333'"]).await;
+            }
+        });
+    }
+}
+
+/// Regression: each node told only its own sessions of a recovery, and only once.
+#[test]
+fn occupants_learn_of_a_recovery_if_their_node_dies_during_the_repair() {
+    simulate(Layout { nodes: [1, 2, 1], ..Layout::default() }, async |world| {
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let tomb = room("padua-tomb");
+        juliet.enter(&tomb, "J").await;
+        let guests = guests_in(&world, &tomb, 0).await;
+        let standby = world.site(PADUA).store.snapshot();
+        let before = world.generations(MANTUA, PADUA)[0];
+
+        world.kill(PADUA, true);
+        let interrupt = async {
+            let is_known = || world.generations(MANTUA, PADUA).iter().all(|it| *it > before);
+            assert!(world.until(seconds(60), is_known).await);
+            // The cut keeps the checks of the room from removing the clients.
+            world.cut(MANTUA, PADUA);
+            world.site(MANTUA).nodes.kill(1, true);
+        };
+        tokio::join!(world.recover(PADUA, &standby), interrupt);
+
+        for guest in &guests {
+            guest.expect_all(&[UNAVAILABLE, "code='110'", "code='333'"]).await;
+        }
     });
 }
 
