@@ -96,7 +96,6 @@ impl accounts::Handle {
 
 impl cluster::Handle {
     forward! {
-        fn now() -> muster_proto::machine::ClusterTime;
         fn is_fenced() -> bool;
         fn is_congested() -> bool;
         fn broadcast(what: NodeBroadcast) -> impl Future<Output = usize>;

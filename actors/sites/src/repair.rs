@@ -14,7 +14,7 @@ use muster_actors::extension::{Call, DeliveryContext};
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, KindId, sabotage};
 use muster_cluster::{Epoch, Slot};
-use muster_proto::machine::{ClusterTime, Input, LostAddresses};
+use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::room::Room;
 use muster_proto::session::Session;
 use muster_proto::site::repair::{Repair, RepairStep};
@@ -39,13 +39,11 @@ const COLLECTING_TICKS: u32 = 10;
 const DOUBTS_PER_TICK: usize = 500;
 /// The entities of a whole site that refresh in one tick. Each adds about one entry to the link.
 const REFRESHES_PER_TICK: usize = 300;
-/// The accounts of a whole site that repeat their probes in one tick. Each causes as many answers as a login.
+/// The accounts of a whole site that send their skipped probes in one tick. Each causes as many answers as a login.
 const PROBES_PER_TICK: usize = 20;
 /// A new view repeats a repair, because a node may have died before it had done its part.
 /// That ends after this time without work, and when all other members have confirmed their parts.
 const REPEAT_TIME: Duration = Duration::from_secs(15);
-/// Other nodes may have dropped probes this long before this node regarded the link as down, in milliseconds.
-const DETECTION_MILLIS: u64 = 45_000;
 /// The time limit for the other nodes of this site to accept a request.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -120,8 +118,6 @@ struct NodeWork {
     asked: RepairWork,
     /// This node appends [`Resync`] to all partitions.
     resyncs: bool,
-    /// Clients repeat the probes that they have sent since this time.
-    probes_since: Option<ClusterTime>,
     /// The site was removed.
     forgets: bool,
 }
@@ -140,7 +136,6 @@ impl NodeWork {
         self.asked.doubt.0 |= other.asked.doubt.0;
         self.asked.refresh.0 |= other.asked.refresh.0;
         self.resyncs |= other.resyncs;
-        self.probes_since = self.probes_since.into_iter().chain(other.probes_since).min();
         self.forgets |= other.forgets;
     }
 }
@@ -156,14 +151,10 @@ crate::parts::part! {
 
 #[derive(Default)]
 struct RepairState {
-    /// When this node got its first site table.
-    started: Option<Instant>,
     /// The work that has not begun. A site has an entry while its task runs.
     requested: BTreeMap<SiteId, NodeWork>,
     /// The sites whose work has begun, and is not finished.
     visiting: BTreeSet<SiteId>,
-    /// For each link that is down: the time since which probes may have been dropped.
-    dropping_since: BTreeMap<SiteId, ClusterTime>,
     /// The other sites in the previous table, with their generations.
     generations: BTreeMap<SiteId, u64>,
 }
@@ -234,24 +225,11 @@ impl SiteNotice for Refresh {
 impl Repairs {
     /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
     pub(crate) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
-        let mut work = NodeWork { resyncs: !is_down, ..NodeWork::both_ways() };
-        let mut state = self.state.lock();
-        if is_down {
-            // A node that has started during a cut does not know when the cut began.
-            let knows_cut =
-                state.started.is_some_and(|at| at.elapsed() > Duration::from_millis(DETECTION_MILLIS));
-            let since = knows_cut.then(|| self.cluster.now().before_millis(DETECTION_MILLIS));
-            state.dropping_since.entry(site).or_insert(since.unwrap_or_default());
-        } else {
-            work.probes_since = state.dropping_since.remove(&site);
-        }
-        drop(state);
-        self.add_repair(site, work);
+        self.add_repair(site, NodeWork { resyncs: !is_down, ..NodeWork::both_ways() });
     }
 
     /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
     pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
-        self.state.lock().started.get_or_insert_with(Instant::now);
         let Some(table) = self.options.sites.table() else { return };
         let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
         let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
@@ -354,7 +332,6 @@ struct RepairTask {
     doubted: (Partitions, Partitions),
     doubts: Visits,
     refreshes: Visits,
-    probes_since: ClusterTime,
     /// The sessions add themselves.
     probes: Arc<Mutex<Visits>>,
 }
@@ -367,7 +344,6 @@ impl RepairTask {
             doubted: Default::default(),
             doubts: Visits::new(),
             refreshes: Visits::new(),
-            probes_since: ClusterTime::from_millis(u64::MAX),
             probes: Arc::default(),
         }
     }
@@ -429,14 +405,14 @@ impl RepairTask {
             self.refreshes.extend(repairs.senders_in::<Session>(refresh));
             repairs.kinds.of::<Session>().request_check();
         }
-        if let Some(since) = work.probes_since {
-            self.probes_since = self.probes_since.min(since);
+        // A session can have skipped its probes on another node. The end of that node's cut causes a refresh here.
+        if work.resyncs || refresh != Partitions::default() {
             self.probes = Arc::default();
-            let (probes, since) = (self.probes.clone(), self.probes_since);
+            let probes = self.probes.clone();
             let add = move |session: &Session| {
                 probes
                     .lock()
-                    .extend(session.has_probed_since(since).then(|| (Session::ID, session.address.clone())));
+                    .extend(session.has_skipped_probes(site).then(|| (Session::ID, session.address.clone())));
             };
             repairs.router.inspect_all(add);
         }
@@ -464,24 +440,14 @@ impl RepairTask {
                 );
             }
         }
-        // The end of a cut begins a new repair. Only the probes of the earlier cut must be kept for it.
+        // The end of a cut begins a new repair.
         if is_down {
             self.refreshes.clear();
-            if !std::mem::take(&mut *self.probes.lock()).is_empty() {
-                let mut state = repairs.state.lock();
-                let since = state.dropping_since.entry(self.site).or_insert(self.probes_since);
-                *since = self.probes_since.min(*since);
-            }
+            self.probes.lock().clear();
         }
         let share = |of_site: usize| of_site.div_ceil(repairs.membership.others().len() + 1);
         call(repairs, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
-        call(
-            repairs,
-            site,
-            &mut self.probes.lock(),
-            share(PROBES_PER_TICK),
-            RepairStep::Probe(self.probes_since),
-        );
+        call(repairs, site, &mut self.probes.lock(), share(PROBES_PER_TICK), RepairStep::Probe);
         is_busy
     }
 }

@@ -51,10 +51,7 @@ impl Room {
                 let gone: Vec<_> = sessions.filter(|jid| is_gone(&jid.to_bare())).cloned().collect();
                 self.remove_sessions(gone, 333, step);
             }
-            RepairStep::Doubt(_)
-            | RepairStep::Probe(_)
-            | RepairStep::LeaveRooms(_)
-            | RepairStep::Recovered => {}
+            RepairStep::Doubt(_) | RepairStep::Probe | RepairStep::LeaveRooms(_) | RepairStep::Recovered => {}
         }
     }
 

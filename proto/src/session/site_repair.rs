@@ -12,9 +12,9 @@ use crate::accounts::references::is_local;
 use crate::classify::classify;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, State};
-use crate::machine::{ClusterTime, Effect, Env, Machine, SessionId, Step};
-use crate::site::SiteId;
+use crate::machine::{Effect, Env, Machine, SessionId, Step};
 use crate::site::repair::{CHECK_ID, NEW_OCCUPANCY_ID, REMOVED_ID, Repair, RepairStep, check};
+use crate::site::{Location, SiteId};
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
@@ -57,23 +57,26 @@ impl State for SentPresence {
     }
 }
 
-/// The time of the last probe of a client.
+/// The sites to which a client has not sent a probe, because their links were down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct ProbedAt(ClusterTime);
+struct SkippedProbes(BTreeSet<SiteId>);
 
-impl State for ProbedAt {
-    type Change = ClusterTime;
-    const NAME: &'static str = "probed-at";
+impl State for SkippedProbes {
+    type Change = (SiteId, bool);
+    const NAME: &'static str = "skipped-probes";
 
-    fn apply(&mut self, at: ClusterTime) {
-        self.0 = at;
+    fn apply(&mut self, (site, is_skipped): Self::Change) {
+        match is_skipped {
+            true => self.0.insert(site),
+            false => self.0.remove(&site),
+        };
     }
 }
 
 pub(super) fn state_kinds() -> [StateKind; 4] {
     [
         StateKind::of::<JoinedRooms>(),
-        StateKind::of::<ProbedAt>(),
+        StateKind::of::<SkippedProbes>(),
         StateKind::of::<SentPresence>(),
         StateKind::of::<shown::ShownClients>(),
     ]
@@ -97,8 +100,8 @@ impl Resource {
         self.directed.iter().filter(|to| self.has_joined(&to.to_bare()))
     }
 
-    fn has_probed_since(&self, since: ClusterTime) -> bool {
-        self.is_available() && self.features.get::<ProbedAt>().is_some_and(|at| at.0 >= since)
+    fn has_skipped_probes(&self, site: SiteId) -> bool {
+        self.features.get::<SkippedProbes>().is_some_and(|sites| sites.0.contains(&site))
     }
 }
 
@@ -112,13 +115,7 @@ impl Session {
                 self.resources.iter().for_each(|client| self.refresh(client, site, step));
                 self.notify_features(None, &Event::SiteRefresh(site), step);
             }
-            RepairStep::Probe(since) => {
-                let clients = self.resources.iter().filter(|client| client.has_probed_since(since));
-                for sid in clients.map(|client| client.sid).collect::<Vec<_>>() {
-                    let probe = self.probe_of(sid, step);
-                    self.probe_contacts(sid, probe, ProbeScope::Site(site), step);
-                }
-            }
+            RepairStep::Probe => self.send_skipped_probes(site, step),
             // The confirmation of a request to enter can be among the lost stanzas.
             RepairStep::LeaveRooms(is_selected) => self.give_up_rooms(&*is_selected, true, step),
             RepairStep::Recovered => {
@@ -132,9 +129,20 @@ impl Session {
         }
     }
 
-    /// Whether an available client has sent probes since that time.
-    pub fn has_probed_since(&self, since: ClusterTime) -> bool {
-        self.resources.iter().any(|client| client.has_probed_since(since))
+    /// Whether a client waits for the link to that site, in order to probe its contacts there.
+    pub fn has_skipped_probes(&self, site: SiteId) -> bool {
+        self.resources.iter().any(|client| client.has_skipped_probes(site))
+    }
+
+    fn send_skipped_probes(&mut self, site: SiteId, step: &mut Step<'_, Self>) {
+        let clients = self.resources.iter().filter(|client| client.has_skipped_probes(site));
+        for (sid, is_available) in Vec::from_iter(clients.map(|client| (client.sid, client.is_available()))) {
+            self.change_client::<SkippedProbes>(sid, &(site, false), step);
+            if is_available {
+                let probe = self.probe_of(sid, step);
+                self.probe_contacts(sid, probe, ProbeScope::Site(site), step);
+            }
+        }
     }
 
     /// Sends the presence of a client to its receivers at that site again, and checks its rooms there.
@@ -277,12 +285,22 @@ impl Session {
         changes.iter().for_each(|change| self.change_client::<SentPresence>(sid, change, step));
     }
 
-    /// Records that a client sends probes now. A cut can drop them.
-    pub(super) fn note_probe(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
-        if step.options.sites.is_enabled() && self.roster.len_max() > 0 {
-            let now = step.now;
-            self.change_client::<ProbedAt>(sid, &now, step);
+    /// Whether a client must skip its probe to a contact, because the link to that site is down. [`RepairStep::Probe`] sends it later.
+    pub(super) fn skips_probe(
+        &mut self,
+        sid: SessionId,
+        contact: &BareJid,
+        step: &mut Step<'_, Self>,
+    ) -> bool {
+        let Location::At(site) = step.options.location(contact) else { return false };
+        if !step.options.sites.is_down(site) {
+            return false;
         }
+
+        if self.resource(sid).is_some_and(|client| !client.has_skipped_probes(site)) {
+            self.change_client::<SkippedProbes>(sid, &(site, true), step);
+        }
+        true
     }
 
     fn change_client<S: State>(&mut self, sid: SessionId, change: &S::Change, step: &mut Step<'_, Self>) {

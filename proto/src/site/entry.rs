@@ -267,9 +267,11 @@ impl Class {
         matches!(self, Self::Broadcast | Self::Presence)
     }
 
-    /// Whether the entry is dropped while the link is down.
-    pub fn is_transient(self) -> bool {
-        matches!(self, Self::Typing | Self::Broadcast)
+    /// Whether a stanza of this class is dropped while the link is down.
+    ///
+    /// A probe is kept, because only its session can repeat it. That session skips its probes during a cut.
+    pub fn is_transient(self, stanza: &Stanza) -> bool {
+        matches!(self, Self::Typing | Self::Broadcast) && stanza.kind != Kind::Presence(PresenceType::Probe)
     }
 }
 

@@ -10,7 +10,7 @@
 use jid::Jid;
 
 use super::{Location, SiteId};
-use crate::machine::{ClusterTime, LostAddresses};
+use crate::machine::LostAddresses;
 use crate::options::Options;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -48,8 +48,8 @@ pub enum RepairStep {
     Doubt(LostAddresses),
     /// Send presence and checks to the site.
     Refresh,
-    /// Repeat the probes that clients have sent since this time, so that they get the last items of their contacts.
-    Probe(ClusterTime),
+    /// Send the probes that clients have skipped while the link was down, so that they get the last items of their contacts.
+    Probe,
     /// Stanzas of these rooms were lost. Clients leave them, and are told to enter again.
     LeaveRooms(LostAddresses),
     /// The site was recovered without the occupants of its rooms. Clients leave these rooms, and are told to enter again.

@@ -72,7 +72,7 @@ impl Homes {
             // The last presence of a client goes to its contacts and to its rooms at once. Only the latter wait.
             if self.options.sites.is_down(site) {
                 let count = to.len();
-                to.retain(|to| !Class::of(stanza, to, &self.options.load()).is_transient());
+                to.retain(|to| !Class::of(stanza, to, &self.options.load()).is_transient(stanza));
                 self.logs.count_entries(
                     log_metrics::muster_site_entries_dropped_total,
                     site,

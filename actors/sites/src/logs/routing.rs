@@ -39,7 +39,7 @@ impl Logs {
             _ if delivery.arrival.is_some() => Refusal::Misdirected,
             _ if is_removed => Refusal::Removed,
             Class::Request if is_down => Refusal::Down,
-            _ if is_down && class.is_transient() => {
+            _ if is_down && content.stanza().is_some_and(|stanza| class.is_transient(stanza)) => {
                 self.count_entries(log_metrics::muster_site_entries_dropped_total, site, 1);
                 return delivery.completion.settle();
             }

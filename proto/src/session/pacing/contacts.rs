@@ -4,7 +4,6 @@ use jid::BareJid;
 
 use super::Session;
 use super::deferred::DeferredChange;
-use super::probes::send;
 use super::window::{Expected, WINDOW, Window};
 use crate::machine::{SessionId, Step};
 
@@ -57,9 +56,8 @@ impl Session {
             return;
         }
         let probe = self.probe_of(sid, step);
-        self.note_probe(sid, step);
         let window = self.transient.windows.entry(sid);
         contacts.iter().for_each(|contact| window.expect(contact.clone(), Expected::Presence, step));
-        send(self.marked(probe), contacts, step);
+        self.send_probe(sid, self.marked(probe), contacts, step);
     }
 }

@@ -28,17 +28,28 @@ fn is_hosted(contact: &BareJid, env: &Env<'_>) -> bool {
     env.options.host(contact.domain().as_str()).is_some()
 }
 
-pub(super) fn send(probe: Stanza, contacts: Vec<BareJid>, step: &mut Step<'_, Session>) {
-    let (hosted, others): (Vec<_>, Vec<_>) =
-        contacts.into_iter().partition(|contact| is_hosted(contact, step));
-    let mut plain = Stanza::presence(PresenceType::Probe);
-    plain.from.clone_from(&probe.from);
-    for (stanza, to) in [(plain, others), (probe, hosted)].into_iter().filter(|(_, to)| !to.is_empty()) {
-        step.out.effects.push(Effect::Fanout { stanza, to: to.into_iter().map(Into::into).collect() });
-    }
-}
-
 impl Session {
+    /// Sends a probe of a client to these contacts now.
+    pub(super) fn send_probe(
+        &mut self,
+        sid: SessionId,
+        probe: Stanza,
+        mut contacts: Vec<BareJid>,
+        step: &mut Step<'_, Self>,
+    ) {
+        if step.options.sites.is_enabled() {
+            contacts.retain(|contact| !self.skips_probe(sid, contact, step));
+        }
+
+        let (hosted, others): (Vec<_>, Vec<_>) =
+            contacts.into_iter().partition(|contact| is_hosted(contact, step));
+        let mut plain = Stanza::presence(PresenceType::Probe);
+        plain.from.clone_from(&probe.from);
+        for (stanza, to) in [(plain, others), (probe, hosted)].into_iter().filter(|(_, to)| !to.is_empty()) {
+            step.out.effects.push(Effect::Fanout { stanza, to: to.into_iter().map(Into::into).collect() });
+        }
+    }
+
     /// Sends a probe of a client to contacts, as fast as the client reads their answers.
     pub fn probe_contacts(
         &mut self,
@@ -48,9 +59,9 @@ impl Session {
         step: &mut Step<'_, Self>,
     ) {
         let probe = self.marked(probe);
-        self.note_probe(sid, step);
         if self.roster.len_max() <= WINDOW {
-            return send(probe, self.next_contacts(None, &scope, WINDOW, step), step);
+            let contacts = self.next_contacts(None, &scope, WINDOW, step);
+            return self.send_probe(sid, probe, contacts, step);
         }
         let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
         self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), step);
@@ -99,14 +110,13 @@ impl Session {
             let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, step);
             let last = contacts.last().filter(|_| contacts.len() == free).cloned();
             self.change_deferred(sid, &DeferredChange::Probed(last), step);
-            self.note_probe(sid, step);
             let expected = match next.scope {
                 ProbeScope::All | ProbeScope::Site(_) => Expected::Presence,
                 ProbeScope::HostedExcept(_) => Expected::Optional,
             };
             let window = self.transient.windows.entry(sid);
             contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), step));
-            send(probe, contacts, step);
+            self.send_probe(sid, probe, contacts, step);
         }
     }
 }

@@ -75,6 +75,15 @@ impl Links {
         self.ways(from, to).into_iter().for_each(|(from, to)| self.network.cut(from, to, is_cut));
     }
 
+    /// Interrupts the traffic between one node and another site.
+    pub fn cut_node(&self, site: SiteId, place: HostId, other: SiteId) {
+        let ways = self.ways(site, other).into_iter();
+        for (node, peer) in ways.filter(|(node, _)| node % NODES_MAX == place) {
+            self.network.cut(node, peer, true);
+            self.network.cut(peer, node, true);
+        }
+    }
+
     /// Resets all connections between two sites. Data in transit is lost.
     pub fn reset(&self, one: SiteId, other: SiteId) {
         self.ways(one, other).into_iter().for_each(|(one, other)| self.network.reset(one, other));

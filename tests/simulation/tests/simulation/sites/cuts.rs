@@ -89,6 +89,46 @@ fn a_client_that_logs_in_during_a_cut_gets_the_last_items_afterwards() {
     });
 }
 
+/// Regression: a node repeated only the probes of a fixed time before it had noticed the cut itself.
+#[test]
+fn a_client_gets_the_last_items_however_late_its_next_node_notices_the_cut() {
+    const NODE: &str = "<pubsub xmlns='http://jabber.org/protocol/pubsub'>";
+    simulate(Layout { nodes: [1, 2, 1], ..Layout::default() }, async |world| {
+        let romeo = world.user(VERONA, "romeo").await;
+        let item = "<item><mood xmlns='urn:example'>banished</mood></item>";
+        romeo.ask("set", "", &format!("{NODE}<publish node='mood'>{item}</publish></pubsub>")).await;
+        let names = Vec::from_iter((0..6).map(|number| format!("mantua-guest{number}")));
+        for name in &names {
+            let guest = world.user(MANTUA, name).await;
+            guest.befriend(&romeo).await;
+            let subscribe = format!("{NODE}<subscribe node='mood' jid='{}'/></pubsub>", guest.bare());
+            assert!(guest.ask("set", romeo.bare(), &subscribe).await.has("type='result'"));
+        }
+        sleep(seconds(60)).await;
+
+        world.links.cut_node(MANTUA, 1, VERONA);
+        sleep(seconds(30)).await;
+        let mut phones = vec![];
+        for name in &names {
+            let phone = world.connect(MANTUA, 0, name, "phone").await.unwrap();
+            phone.send("<presence/>");
+            phones.push(phone);
+        }
+        sleep(seconds(90)).await;
+        phones.retain(|phone| phone.take().iter().all(|it| !it.has("banished")));
+        assert!(!phones.is_empty(), "no session was on the node without a link");
+
+        world.cut(MANTUA, VERONA);
+        world.site(MANTUA).nodes.kill(1, false);
+        sleep(seconds(30)).await;
+        world.heal();
+
+        for phone in &phones {
+            phone.expect("banished").await;
+        }
+    });
+}
+
 #[test]
 fn occupants_stay_through_a_cut_and_slow_mode_accepts_their_backlog() {
     simulate(Layout::default(), async |world| {
