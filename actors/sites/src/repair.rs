@@ -3,6 +3,8 @@
 //! A node that may have dropped presence appends [`Resync`] to each partition. The other site doubts the senders of that
 //! partition, and answers with [`Refresh`]. Each node visits its own entities at a limited rate, and merges requests that overlap.
 
+pub(crate) mod lost_rooms;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,16 +14,18 @@ use muster_actors::extension::{Call, DeliveryContext};
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, KindId, sabotage};
 use muster_cluster::{Epoch, Slot};
-use muster_proto::machine::{ClusterTime, Input, LostAddresses};
+use muster_proto::machine::{Input, LostAddresses};
 use muster_proto::room::Room;
 use muster_proto::session::Session;
 use muster_proto::site::repair::{Repair, RepairStep};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, Site, SiteId};
+use muster_proto::store::Write;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use self::lost_rooms::{LeaveState, LostRooms};
 use crate::LocalSite;
 use crate::Logs;
 use crate::homes::HomeError;
@@ -35,13 +39,11 @@ const COLLECTING_TICKS: u32 = 10;
 const DOUBTS_PER_TICK: usize = 500;
 /// The entities of a whole site that refresh in one tick. Each adds about one entry to the link.
 const REFRESHES_PER_TICK: usize = 300;
-/// The accounts of a whole site that repeat their probes in one tick. Each causes as many answers as a login.
+/// The accounts of a whole site that send their skipped probes in one tick. Each causes as many answers as a login.
 const PROBES_PER_TICK: usize = 20;
 /// A new view repeats a repair, because a node may have died before it had done its part.
 /// That ends after this time without work, and when all other members have confirmed their parts.
 const REPEAT_TIME: Duration = Duration::from_secs(15);
-/// Other nodes may have dropped probes this long before this node regarded the link as down, in milliseconds.
-const DETECTION_MILLIS: u64 = 45_000;
 /// The time limit for the other nodes of this site to accept a request.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -72,8 +74,6 @@ pub struct RepairWork {
     pub doubt: Partitions,
     /// The senders of this site that refresh.
     pub refresh: Partitions,
-    /// The slots of the other site's rooms that clients leave.
-    pub lost_rooms: BTreeSet<Slot>,
 }
 
 /// A node of this site takes part in a repair with another site.
@@ -118,10 +118,6 @@ struct NodeWork {
     asked: RepairWork,
     /// This node appends [`Resync`] to all partitions.
     resyncs: bool,
-    /// Clients repeat the probes that they have sent since this time.
-    probes_since: Option<ClusterTime>,
-    /// The site was recovered.
-    leaves_rooms: bool,
     /// The site was removed.
     forgets: bool,
 }
@@ -139,10 +135,7 @@ impl NodeWork {
     fn merge(&mut self, other: Self) {
         self.asked.doubt.0 |= other.asked.doubt.0;
         self.asked.refresh.0 |= other.asked.refresh.0;
-        self.asked.lost_rooms.extend(other.asked.lost_rooms);
         self.resyncs |= other.resyncs;
-        self.probes_since = self.probes_since.into_iter().chain(other.probes_since).min();
-        self.leaves_rooms |= other.leaves_rooms;
         self.forgets |= other.forgets;
     }
 }
@@ -150,21 +143,18 @@ impl NodeWork {
 crate::parts::part! {
     /// The repairs of this node.
     pub struct Repairs(logs: Arc<Logs>)
-    uses cluster, executors, handovers, kinds, membership, options, requests, router, sites, tasks {
+    uses cluster, executors, handovers, kinds, lifecycle, membership, options, requests, router, sites, tasks {
         state: Mutex<RepairState>,
+        leaving: LeaveState,
     }
 }
 
 #[derive(Default)]
 struct RepairState {
-    /// When this node got its first site table.
-    started: Option<Instant>,
     /// The work that has not begun. A site has an entry while its task runs.
     requested: BTreeMap<SiteId, NodeWork>,
     /// The sites whose work has begun, and is not finished.
     visiting: BTreeSet<SiteId>,
-    /// For each link that is down: the time since which probes may have been dropped.
-    dropping_since: BTreeMap<SiteId, ClusterTime>,
     /// The other sites in the previous table, with their generations.
     generations: BTreeMap<SiteId, u64>,
 }
@@ -190,13 +180,24 @@ impl SiteNotice for Resync {
         Senders::All
     }
 
-    async fn apply(self, local: Arc<LocalSite>, from: SiteId, partition: Partition) -> Result<(), HomeError> {
-        let mut work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
-        if !self.lost_senders.is_empty() {
-            // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
-            (work.lost_rooms, work.refresh) = (self.lost_senders, Partitions::ALL);
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        partition: Partition,
+        _: Write,
+    ) -> Result<(), HomeError> {
+        let work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
+        if self.lost_senders.is_empty() {
+            return local.repairs.request_repair_everywhere(from, work).await;
         }
-        local.repairs.request_repair_everywhere(from, work).await
+
+        // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
+        local
+            .repairs
+            .request_repair_everywhere(from, RepairWork { refresh: Partitions::ALL, ..work })
+            .await?;
+        local.repairs.leave_rooms_everywhere(from, LostRooms::InSlots(self.lost_senders)).await
     }
 }
 
@@ -207,7 +208,13 @@ impl SiteNotice for Refresh {
         Senders::All
     }
 
-    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+    async fn apply(
+        self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        _: Partition,
+        _: Write,
+    ) -> Result<(), HomeError> {
         local
             .repairs
             .request_repair_everywhere(from, RepairWork { refresh: self.partitions, ..RepairWork::default() })
@@ -218,24 +225,11 @@ impl SiteNotice for Refresh {
 impl Repairs {
     /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
     pub(crate) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
-        let mut work = NodeWork { resyncs: !is_down, ..NodeWork::both_ways() };
-        let mut state = self.state.lock();
-        if is_down {
-            // A node that has started during a cut does not know when the cut began.
-            let knows_cut =
-                state.started.is_some_and(|at| at.elapsed() > Duration::from_millis(DETECTION_MILLIS));
-            let since = knows_cut.then(|| self.cluster.now().before_millis(DETECTION_MILLIS));
-            state.dropping_since.entry(site).or_insert(since.unwrap_or_default());
-        } else {
-            work.probes_since = state.dropping_since.remove(&site);
-        }
-        drop(state);
-        self.add_repair(site, work);
+        self.add_repair(site, NodeWork { resyncs: !is_down, ..NodeWork::both_ways() });
     }
 
     /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
     pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
-        self.state.lock().started.get_or_insert_with(Instant::now);
         let Some(table) = self.options.sites.table() else { return };
         let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
         let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
@@ -243,7 +237,8 @@ impl Repairs {
             match generations.get(&site) {
                 None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
                 Some(new) if *new > old => {
-                    self.add_repair(site, NodeWork { leaves_rooms: true, ..NodeWork::both_ways() })
+                    self.leave_rooms_after_recovery(site, *new);
+                    self.add_repair(site, NodeWork::both_ways());
                 }
                 Some(_) => {}
             }
@@ -337,7 +332,6 @@ struct RepairTask {
     doubted: (Partitions, Partitions),
     doubts: Visits,
     refreshes: Visits,
-    probes_since: ClusterTime,
     /// The sessions add themselves.
     probes: Arc<Mutex<Visits>>,
 }
@@ -350,7 +344,6 @@ impl RepairTask {
             doubted: Default::default(),
             doubts: Visits::new(),
             refreshes: Visits::new(),
-            probes_since: ClusterTime::from_millis(u64::MAX),
             probes: Arc::default(),
         }
     }
@@ -392,30 +385,14 @@ impl RepairTask {
         }
     }
 
-    fn begin(&mut self, repairs: &Arc<Repairs>, mut work: NodeWork) {
+    fn begin(&mut self, repairs: &Arc<Repairs>, work: NodeWork) {
         let site = self.site;
-        // Clients enter their rooms again, so these steps are never repeated.
-        let lost = std::mem::take(&mut work.asked.lost_rooms);
-        let leaves_rooms = std::mem::take(&mut work.leaves_rooms);
         self.begun.0.merge(work.clone());
-        let visit_all = |step, mut all: Visits| call(repairs, site, &mut all, usize::MAX, step);
         if work.forgets {
             let all =
                 [repairs.senders_in::<Session>(Partitions::ALL), repairs.senders_in::<Room>(Partitions::ALL)];
-            return visit_all(RepairStep::Forget(repairs.addresses_of_removed(site)), all.concat().into());
-        }
-        if leaves_rooms {
-            visit_all(RepairStep::Recovered, repairs.senders_in::<Session>(Partitions::ALL).into());
-        }
-        if !lost.is_empty() {
-            let node = repairs.clone();
-            let is_lost = move |room: &BareJid| {
-                lost.contains(&Slot::of(room.as_str().as_bytes())) && node.options.load().is_at(room, site)
-            };
-            visit_all(
-                RepairStep::LeaveRooms(Arc::new(is_lost)),
-                repairs.senders_in::<Session>(Partitions::ALL).into(),
-            );
+            let step = RepairStep::Forget(repairs.addresses_of_removed(site));
+            return call(repairs, site, &mut all.concat().into(), usize::MAX, step);
         }
         for partition in Partition::all().filter(|_| work.resyncs) {
             repairs.logs.notify_site(site, partition, &Resync::default(), DeliveryContext::default());
@@ -428,14 +405,14 @@ impl RepairTask {
             self.refreshes.extend(repairs.senders_in::<Session>(refresh));
             repairs.kinds.of::<Session>().request_check();
         }
-        if let Some(since) = work.probes_since {
-            self.probes_since = self.probes_since.min(since);
+        // A session can have skipped its probes on another node. The end of that node's cut causes a refresh here.
+        if work.resyncs || refresh != Partitions::default() {
             self.probes = Arc::default();
-            let (probes, since) = (self.probes.clone(), self.probes_since);
+            let probes = self.probes.clone();
             let add = move |session: &Session| {
                 probes
                     .lock()
-                    .extend(session.has_probed_since(since).then(|| (Session::ID, session.address.clone())));
+                    .extend(session.has_skipped_probes(site).then(|| (Session::ID, session.address.clone())));
             };
             repairs.router.inspect_all(add);
         }
@@ -463,24 +440,14 @@ impl RepairTask {
                 );
             }
         }
-        // The end of a cut begins a new repair. Only the probes of the earlier cut must be kept for it.
+        // The end of a cut begins a new repair.
         if is_down {
             self.refreshes.clear();
-            if !std::mem::take(&mut *self.probes.lock()).is_empty() {
-                let mut state = repairs.state.lock();
-                let since = state.dropping_since.entry(self.site).or_insert(self.probes_since);
-                *since = self.probes_since.min(*since);
-            }
+            self.probes.lock().clear();
         }
         let share = |of_site: usize| of_site.div_ceil(repairs.membership.others().len() + 1);
         call(repairs, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
-        call(
-            repairs,
-            site,
-            &mut self.probes.lock(),
-            share(PROBES_PER_TICK),
-            RepairStep::Probe(self.probes_since),
-        );
+        call(repairs, site, &mut self.probes.lock(), share(PROBES_PER_TICK), RepairStep::Probe);
         is_busy
     }
 }
