@@ -82,6 +82,7 @@ const PAGES: &[Page] = pages![
     Reference "metrics" "Metrics" "docs/metrics.md",
     Reference "alerts" "Alert rules" "node/monitoring/alerts.yml",
     Reference "queues" "Queues and retries" "docs/queues.md",
+    Reference "time-limits" "Time limits" "docs/time-limits.md",
     Reference "messages" "Messages and blocking" "docs/messages.md",
     Reference "addresses" "Addresses" "docs/addresses.md",
     Reference "pubsub" "Publish-subscribe" "docs/pubsub.md",

@@ -86,7 +86,7 @@ pub fn check_all() {
         scenario.check_without(fence);
     }
 
-    // `docs/protocol.md` explains why these two rules are redundant with three nodes.
+    // `docs/testing.md` explains why these two rules are redundant with three nodes.
     Views { without: Some(Fence::PongEpoch), nodes: 3, planned: drain, ..cut }.check();
     Views { without: Some(Fence::KnownVoters), nodes: 1, planned: join, ..TWO }.check();
 
