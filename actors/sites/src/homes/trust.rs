@@ -101,8 +101,10 @@ impl Homes {
 #[cfg(test)]
 mod tests {
     use jid::BareJid;
+    use muster_proto::accounts::LOCK;
     use muster_proto::site::Partition;
     use muster_proto::site::homes::{HomeRecord, HomeState};
+    use muster_proto::store::Codec;
     use serde_json::json;
 
     use super::*;
@@ -141,7 +143,8 @@ mod tests {
             let rows = json!({ "entry": entry, "rows": [], "is_last": true });
             for (name, body) in [("home", entry), ("move-rows", rows)] {
                 let (_, handler) = NOTICES.iter().find(|(known, _)| *known == name).unwrap();
-                (handler.apply)(local.clone(), SiteId(1), Partition(0), body).unwrap().await.unwrap();
+                let fence = LOCK.with(Codec::JSON).require("notices", &0_u64);
+                (handler.apply)(local.clone(), SiteId(1), Partition(0), fence, body).unwrap().await.unwrap();
             }
             assert_eq!(local.options.home_record(&juliet), Some(record));
             assert!(local.providers.exists(&juliet).await.unwrap().is_some());
