@@ -64,7 +64,8 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
         "`System::on_owner`",
     ),
     (".owns_name_among(", &["node/runtime/src/acme/"], "`Tasks::on_owner`"),
-    ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
+    // The view register has no owner. Its slot only places its keys in the store.
+    ("Slot = Slot(0)", &["actors/storage/src/remote/register.rs"], "`Membership::owner_of_name`"),
     (".inject_panic(", &[], "it only in tests"),
     // Requests.
     ("RequestMessage::", &["actors/src/requests/", "actors/src/router/entity_requests.rs"], "a `Request`"),
