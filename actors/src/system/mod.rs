@@ -44,7 +44,7 @@ use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::{Domain, Options};
 use muster_proto::room::Room;
 use muster_proto::stanza::StanzaError;
-use muster_proto::stream::{Registrant, StreamCondition, StreamError};
+use muster_proto::stream::{Profile, Registrant, StreamCondition, StreamError};
 use tokio::time::Instant;
 
 use self::sites::SiteSupport;
@@ -423,7 +423,7 @@ impl System {
             }
             self.context.lifecycle.settled.store(true, Ordering::Relaxed);
         }
-        if self.lagging_listeners() > 0 {
+        if !self.takes_connections(Profile::Client) || self.lagging_listeners() > 0 {
             return Err("starting: opening the ports for clients, servers and components");
         }
         Ok(())

@@ -123,3 +123,31 @@ fn no_node_withdraws_if_most_are_impaired() {
         });
     }
 }
+
+/// Regression: the node was ready with its new lease, but accepted clients only after the next periodic check.
+#[test]
+fn a_node_that_returns_from_a_cut_is_ready_only_when_it_takes_connections() {
+    on_nodes(0, Script { nodes: Some(3), ..Script::default() }, 0, async |scene, _| {
+        let state = |system: &muster_actors::System| {
+            (system.is_ready().is_ok(), system.takes_connections(muster_proto::stream::Profile::Client))
+        };
+
+        // Without the store, no view removes the node. So it only loses its lease.
+        scene.store.set_unavailable(true);
+        let cut = ScheduledFault {
+            at: Duration::ZERO,
+            lasts: Duration::from_secs(8),
+            fault: Fault::CutOff(0, false),
+        };
+        tokio::task::spawn_local(cut.play(scene.clone(), Rng::new(0)));
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!(scene.nodes.ask(0, state), Some((false, false)));
+
+        let mut first_ready = None;
+        for _ in 0..20_000 {
+            sleep(Duration::from_millis(1)).await;
+            first_ready = first_ready.or(scene.nodes.ask(0, state).filter(|(is_ready, _)| *is_ready));
+        }
+        assert_eq!(first_ready, Some((true, true)));
+    });
+}
