@@ -99,9 +99,12 @@ fn an_acknowledgement_that_waits_for_another_site_is_found() {
 
 #[test]
 fn an_entry_that_is_handled_twice_is_found() {
-    // An inbox stores its cursor even after its connection has broken. So only a death repeats its entries.
-    let kill = |(at, node)| act(at, 2, SiteFault::Inside(VERONA, Fault::Kill(node, false)));
-    let acts = [(1, 0), (7, 1), (13, 0), (19, 1)].map(kill);
+    // The inboxes of this node pass entries on, and die before they can store their cursors.
+    let inside = |fault| SiteFault::Inside(VERONA, fault);
+    let dies_without_store = |(at, node)| {
+        [act(at, 3, inside(Fault::StoreCut(node))), act(at + 1, 2, inside(Fault::Kill(node, false)))]
+    };
+    let acts = [(1, 0), (8, 1), (15, 2), (22, 0)].map(dies_without_store).concat();
     is_caught_among_sites(sabotage::SITE_DEDUP_OFF, Invariant::Archived, &acts);
 }
 
