@@ -70,12 +70,20 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn log_in(injection: &Injection<'_>, node: usize, account: &str) -> anyhow::Result<BlockingClient> {
+pub(super) fn log_in(
+    injection: &Injection<'_>,
+    node: usize,
+    account: &str,
+) -> anyhow::Result<BlockingClient> {
     BlockingClient::log_in(injection.testbed.nodes[node].clients, account, &injection.accounts.password)
 }
 
 /// Creates an account with a resumable session. Such a session keeps its entity in memory after a failover.
-fn create_session(injection: &Injection<'_>, node: usize, account: &str) -> anyhow::Result<BlockingClient> {
+pub(super) fn create_session(
+    injection: &Injection<'_>,
+    node: usize,
+    account: &str,
+) -> anyhow::Result<BlockingClient> {
     let status =
         injection.testbed.nodes[node].observer.create_account(account, &injection.accounts.password)?;
     ensure!((200..300).contains(&status), "the creation of {account} got the status {status}");

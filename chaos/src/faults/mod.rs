@@ -1,9 +1,11 @@
 //! The faults, one in each file. A fault begins, lasts for a while, and is removed. Only the faults of overload need root.
 
+mod backup_restore;
 mod cluster_partition;
 mod crash;
 mod crash_all;
 mod cut;
+mod cut_stop;
 mod directory;
 mod disk_full;
 mod drain;
@@ -121,7 +123,9 @@ const BY_NAME: &[Fault] = &[
     starve_all::ALL_STARVED,
     crash_all::CRASH_ALL,
     stalled_stop::STALLED_STOP,
+    cut_stop::CUT_STOP,
     drain_crash::DRAIN_CRASH,
+    backup_restore::BACKUP_RESTORE,
     rotate::ROTATE,
     POISON,
 ];

@@ -18,16 +18,27 @@ pub(super) const RESTART_ALL: Fault = Fault {
 };
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    let (all, is_at_once) = (injection.testbed.running(), injection.rng.random_bool(0.5));
-    all.iter().for_each(|node| injection.record_affected(*node));
-    let how = if is_at_once { "at once" } else { "in turn" };
-    injection.step(format!("all nodes{} are asked to end {how}", injection.testbed.name_suffix()));
-    for nodes in all.chunks(if is_at_once { usize::MAX } else { 1 }) {
-        for error in injection.testbed.stop_nodes(nodes, END_TIME_MAX).into_iter().filter_map(Result::err) {
-            injection.record_violation("ends-when-asked", format!("{error:#}"));
-        }
-    }
+    let is_at_once = injection.rng.random_bool(0.5);
+    let all = injection.stop_all(is_at_once);
+
     injection.start_all(&all)?;
     injection.healed();
     Ok(())
+}
+
+impl Injection<'_> {
+    /// Stops the running nodes of the cluster in order, at once or in turn, and returns them.
+    pub(super) fn stop_all(&mut self, is_at_once: bool) -> Vec<usize> {
+        let all = self.testbed.running();
+        all.iter().for_each(|node| self.record_affected(*node));
+        let how = if is_at_once { "at once" } else { "in turn" };
+        self.step(format!("all nodes{} are asked to end {how}", self.testbed.name_suffix()));
+
+        for nodes in all.chunks(if is_at_once { usize::MAX } else { 1 }) {
+            for error in self.testbed.stop_nodes(nodes, END_TIME_MAX).into_iter().filter_map(Result::err) {
+                self.record_violation("ends-when-asked", format!("{error:#}"));
+            }
+        }
+        all
+    }
 }

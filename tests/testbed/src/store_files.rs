@@ -68,6 +68,19 @@ impl Testbed {
         Ok(())
     }
 
+    /// Removes the files of an SQLite store. No node may run.
+    ///
+    /// # Errors
+    /// A file cannot be removed.
+    pub fn remove_sqlite_store(&self) -> anyhow::Result<()> {
+        for path in SQLITE_FILES.map(|file| self.directory().join(file)) {
+            if path.exists() {
+                std::fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
     fn store_copy(&self) -> PathBuf {
         self.directory().join("standby")
     }
