@@ -99,7 +99,7 @@ impl cluster::Handle {
         fn is_fenced() -> bool;
         fn is_congested() -> bool;
         fn broadcast(what: NodeBroadcast) -> impl Future<Output = usize>;
-        fn announce_group(id: GroupId) -> impl Future<Output = ()>;
+        fn announce_group(id: GroupId) -> impl Future<Output = bool>;
         fn online_users(domain: &str) -> impl Future<Output = OnlineUsers>;
     }
 

@@ -213,9 +213,13 @@ impl NodeContext {
         }
     }
 
-    /// Lets all nodes read a changed group, and waits for them.
-    pub async fn announce_group(self: &Arc<Self>, id: GroupId) {
-        self.requests.ask_all(&ReloadGroup(id)).await;
+    /// Lets all nodes read a changed group. Returns `false` if an active member has neither read it nor left the view in time.
+    pub async fn announce_group(self: &Arc<Self>, id: GroupId) -> bool {
+        let request = ReloadGroup(id);
+        let here = self.requests.ask(self.membership.me(), &request);
+
+        let (here, others) = join(here, self.requests.confirm(&request)).await;
+        here.is_ok() && others.is_ok()
     }
 
     /// Reports the state of this node's queue to the other nodes. Called twice a second.
@@ -271,12 +275,14 @@ pub(crate) struct ReloadGroup(GroupId);
 
 impl Request for ReloadGroup {
     const NAME: &'static str = "reload-group";
-    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
     type State = NodeContext;
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        context.group_reloads.refresher.refresh(Some(self.0)).await;
+        if !context.group_reloads.refresher.refresh(Some(self.0)).await {
+            return Err("the group cannot be read".into());
+        }
+
         context
             .requests
             .barrier(context.membership.me(), CONFIRM_TIME_MAX)

@@ -138,13 +138,18 @@ fn member_event(
 }
 
 /// Gives the group and its domain new revisions, and waits until the nodes have read the group. A node that misses the message
-/// notices the revisions.
+/// notices the revisions later, so the operation fails and keeps its record.
 async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
     let revision = format!("{:x}-{:x}", host.now().0, host.random()).into_bytes();
     let of_group = stored::get(host, id).await?.map(|_| &revision);
     host.write(vec![GROUP_REVISIONS.set_or_remove(&id.domain, &id.id, of_group)]).await?;
     host.write(vec![GROUP_DOMAINS.set("cluster", &id.domain, &revision)]).await?;
-    host.deliver(vec![Message::GroupChanged(id.clone())]).await;
+
+    let is_confirmed = host.deliver(vec![Message::GroupChanged(id.clone())]).await;
+    if host.has_cluster() && !is_confirmed {
+        let reason = "the change of the group is stored, but a node has not read it yet; repeat the change";
+        return Err(StoreError::Unavailable(reason.into()));
+    }
     Ok(())
 }
 

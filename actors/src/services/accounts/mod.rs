@@ -272,7 +272,7 @@ impl AccountEnvironment for AccountService {
                 Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
                 Message::GroupChanged(id) => {
                     context.sites.notify(NodeEvent::GroupChanged);
-                    context.announce_group(id).await;
+                    is_done &= context.announce_group(id).await;
                 }
                 Message::RemoveAdministrator(account) => {
                     is_done &= context.removal_hooks.remove_administrator(account).await

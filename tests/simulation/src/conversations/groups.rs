@@ -105,3 +105,22 @@ fn rosters_and_presence_equal_the_groups_after_faults() {
         });
     }
 }
+
+/// Regression: the change succeeded after three seconds, while the silent node still used the old group.
+#[test]
+fn a_change_of_a_group_waits_for_a_member_that_has_not_read_it() {
+    on_three_nodes(0, 1, 2, async |scene, _| {
+        stall(&scene, 0, 1);
+        let (sender, mut result) = oneshot::channel();
+        scene.nodes.spawn(0, async |system| {
+            let put = groups::put(&system.accounts(), &id(), &Group::named("House")).await;
+            sender.send(put.is_ok()).unwrap();
+        });
+
+        sleep(Duration::from_secs(6)).await;
+        assert_eq!(result.try_recv().ok(), None);
+
+        scene.network.stall(0, 1, None);
+        assert_eq!(result.await, Ok(true));
+    });
+}
