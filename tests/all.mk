@@ -108,8 +108,8 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/restart $(EACH_ONCE) --fault restart-all --nodes 1
-	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/stalled $(EACH_ONCE) --fault stalled-stop --load pairs,rooms
-	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/drained $(EACH_ONCE) --fault drain-crash --nodes 2
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/stalled $(EACH_ONCE) --fault stalled-stop,cut-stop --load pairs,rooms
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/drained $(EACH_ONCE) --fault drain-crash,backup-restore --nodes 2
 	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --outage-seconds 6 --load pairs,rooms,churn
 
 .PHONY: test-interop

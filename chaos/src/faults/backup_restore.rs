@@ -8,6 +8,7 @@ use rand::Rng;
 
 use super::drain_crash::{create_session, log_in};
 use super::{Fault, Injection};
+use crate::history::Restore;
 
 /// The body of the waiting message. No archive keeps it, so only the stored session has it.
 const BODY: &str = "written before the backup";
@@ -33,6 +34,10 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.testbed.nodes[node].run(&["backup", backup])?;
     injection.testbed.remove_sqlite_store()?;
     injection.testbed.nodes[node].run(&["restore", backup])?;
+
+    let last_commit_at = injection.testbed.commits().pop().map(|commit| commit.at).unwrap_or_default();
+    let restore = Restore { at: injection.now(), last_commit_at };
+    injection.history().restores.push(restore);
 
     injection.start_all(&all)?;
     injection.testbed.wait_until_ready(&all)?;

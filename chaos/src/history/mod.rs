@@ -51,6 +51,8 @@ pub struct History {
     pub samples: Vec<Sample>,
     /// Commits of owners, in order.
     pub writes: Vec<Commit>,
+    /// Restores of a backup, in order.
+    pub restores: Vec<Restore>,
     /// Roster changes.
     pub changes: Vec<Change>,
     /// Published items.
@@ -85,6 +87,15 @@ pub struct Change {
     pub number: u64,
     /// When the server confirmed it. Without a confirmation the change may have happened or not.
     pub done_at: Option<Duration>,
+}
+
+/// The restore of a backup into an empty store. The epochs begin again after it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Restore {
+    /// The time since the start of the run.
+    pub at: Duration,
+    /// The time stamp of the last earlier [`Commit`].
+    pub last_commit_at: String,
 }
 
 /// A login attempt.

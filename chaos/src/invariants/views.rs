@@ -23,10 +23,11 @@ fn one_per_epoch(history: &History, _: &RunConditions) -> Vec<String> {
     let mut views = HashMap::new();
     let mut found = Vec::new();
     for sample in &history.samples {
+        let restores = history.restores.partition_point(|it| it.at < sample.at);
         for (node, seen) in sample.nodes.iter().enumerate() {
             let Some(seen) = seen.as_ref().filter(|seen| seen.view_epoch > 0) else { continue };
             let (first, members) =
-                views.entry(seen.view_epoch).or_insert_with(|| (node, seen.members.clone()));
+                views.entry((restores, seen.view_epoch)).or_insert_with(|| (node, seen.members.clone()));
             if *members != seen.members {
                 found.push(format!(
                     "{:.2} s: nodes {first} and {node} both know epoch {}, with other members",

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use muster_testbed::Commit;
+
 use super::{Invariant, RunConditions};
 use crate::history::History;
 
@@ -13,11 +15,18 @@ pub(super) const ONE: Invariant = Invariant {
 };
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
+    let restores_before =
+        |write: &Commit| history.restores.partition_point(|it| it.last_commit_at < write.at);
+    let by_store = history.writes.chunk_by(|one, next| restores_before(one) == restores_before(next));
+    by_store.flat_map(check_store).collect()
+}
+
+fn check_store(writes: &[Commit]) -> Vec<String> {
     let mut last: HashMap<&str, (u64, usize, &str)> = HashMap::new();
     // Nodes that handed a slot over within an epoch must not write to it afterwards.
     let mut former = HashSet::new();
     let mut found = Vec::new();
-    for write in &history.writes {
+    for write in writes {
         let slot = write.slot.as_str();
         let known = last.entry(slot).or_insert((write.epoch, write.node, &write.at));
         let (epoch, node, at) = *known;
@@ -40,7 +49,6 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::invariants::testing::terms;
-    use muster_testbed::Commit;
 
     fn found(writes: &[(usize, u64)]) -> usize {
         let write = |(second, (node, epoch)): (usize, &(usize, u64))| Commit {
