@@ -204,11 +204,10 @@ impl SmQueue {
         AckResult { copy_groups, offline_id }
     }
 
-    /// Resumes with a client that has handled stanzas up to `h`. If the client has lost a later acknowledgement, the
-    /// count continues at `h`, so that both sides agree.
+    /// Resumes with a client that has handled stanzas up to `h`.
     pub(crate) fn resume(&mut self, h: u32) -> AckResult {
+        debug_assert!(!is_ahead(self.acked(), h), "a resumption undoes no acknowledgement");
         let has = self.trim(h);
-        self.sent = h.wrapping_add(u32::try_from(self.queue.len()).unwrap_or(u32::MAX));
         (self.detached, self.pending.is_repeat_requested) = (None, false);
         has
     }
@@ -432,13 +431,5 @@ mod tests {
         assert_eq!(managed.bytes, managed.queue[0].stanza.bytes());
         managed.trim(2);
         assert_eq!(managed.bytes, 0);
-    }
-
-    #[test]
-    fn a_client_that_forgot_what_it_had_and_the_server_count_alike_again() {
-        let mut managed = managed(0, 5);
-        managed.trim(3);
-        managed.resume(1);
-        assert_eq!((managed.acked(), managed.sent, managed.queue.len()), (1, 3, 2));
     }
 }

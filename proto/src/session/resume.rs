@@ -172,11 +172,16 @@ impl Session {
             let h = stream_management::parse_resumption_id(id).and_then(known).map(|ended| ended.handled);
             return step.socket(socket, ToSocket::NotResumed(h));
         };
-        // A connection repeats its request after a failover. If its client has acknowledged more since, the request has an
-        // answer, and the old `h` would give new stanzas numbers that the connection has written already.
-        if resource.socket == socket && sm_queue::is_ahead(managed.acked(), h) {
+
+        // The client has acknowledged more since it sent this request. The old `h` would give new stanzas numbers that it has counted.
+        if sm_queue::is_ahead(managed.acked(), h) {
+            // The session's own connection repeats its request after a failover, and has an answer already.
+            if resource.socket != socket {
+                step.socket(socket, ToSocket::NotResumed(Some(managed.inbound_handled)));
+            }
             return;
         }
+
         let (sid, bytes) = (resource.sid, managed.bytes);
         if !self.may_replay(bytes, step) {
             let reason = "your session was resumed too often; please wait some seconds";

@@ -147,8 +147,27 @@ fn the_last_to_resume_wins_and_late_words_of_the_others_are_not_heard() {
     assert_eq!(bodies(&mut world, third), ["one"]);
 }
 
+/// Regression: the late request lowered the count of sent stanzas. So the next `h` of the client removed stanzas that it lacked.
 #[test]
-fn a_client_that_forgot_what_it_had_goes_on_from_there() {
+fn a_late_request_of_an_abandoned_connection_changes_no_count() {
+    let mut world = crate::testing::new_world();
+    let (romeo, juliet, id) = managed_lovers(&mut world);
+    for body in ["one", "two", "three"] {
+        write(&mut world, romeo, JULIET, body);
+    }
+    world.acks(juliet, 2);
+
+    let late = world.resumes("juliet@capulet.lit", &id, 1);
+    assert_eq!(world.resumed(late), Some(Err(Some(0))));
+    assert_eq!(world.ended(juliet), None);
+
+    world.leaves(juliet);
+    let again = world.resumes("juliet@capulet.lit", &id, 2);
+    assert_eq!(bodies(&mut world, again), ["three"]);
+}
+
+#[test]
+fn a_client_that_has_lost_its_count_gets_the_unacknowledged_messages_in_a_new_session() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet, id) = managed_lovers(&mut world);
     for body in ["one", "two", "three"] {
@@ -156,11 +175,13 @@ fn a_client_that_forgot_what_it_had_goes_on_from_there() {
     }
     world.acks(juliet, 2);
     world.leaves(juliet);
-    let again = world.resumes("juliet@capulet.lit", &id, 1);
+
+    let refused = world.resumes("juliet@capulet.lit", &id, 1);
+    assert_eq!(world.resumed(refused), Some(Err(Some(0))));
+
+    let again = world.bind(JULIET);
+    world.says(again, "<presence/>");
     assert_eq!(bodies(&mut world, again), ["three"]);
-    assert_eq!(world.counted(again).unwrap().received, 2);
-    world.acks(again, 2);
-    assert_eq!(world.ended(again), None);
 }
 
 #[test]
