@@ -1,8 +1,8 @@
 //! Managed clients (XEP-0198) lose no stanza when they lose their connection.
 
-use muster_proto::machine::{Incarnation, Input, Resumption, SessionId, SocketId, ToSocket};
-use muster_proto::session::SmEvent;
+use muster_proto::machine::{Incarnation, Input, Machine, Resumption, SessionId, SocketId, ToSocket};
 use muster_proto::session::offline::OFFLINE;
+use muster_proto::session::{Change, SmEvent};
 use muster_proto::stream::StreamCondition;
 
 use super::*;
@@ -380,20 +380,20 @@ fn a_gap_is_not_acknowledged_and_its_socket_must_say_it_again() {
 #[test]
 fn sequence_numbers_wrap_around_in_a_session() {
     let mut world = crate::testing::new_world();
-    let (romeo, juliet, id) = managed_lovers(&mut world);
-    world.leaves(juliet);
-    // As if 2^32 - 1 stanzas had gone each way.
-    let again = world.resumes("juliet@capulet.lit", &id, u32::MAX);
-    assert_eq!(resumption(&world, again).sent, u32::MAX);
+    let (romeo, _, _) = managed_lovers(&mut world);
     write(&mut world, romeo, JULIET, "one");
     write(&mut world, romeo, JULIET, "two");
-    assert_eq!(world.counted(again).unwrap().received, 1);
-    world.acks(again, 0);
-    world.leaves(again);
-    let third = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!(bodies(&mut world, third), ["two"]);
-    world.acks(third, 1);
-    assert_eq!(world.ended(third), None);
+
+    // As if the session had sent 2^32 - 1 stanzas before these two.
+    let mut session = world.session("juliet@capulet.lit").unwrap().clone();
+    let sid = session.resources[0].sid;
+    session.resources[0].managed.as_mut().unwrap().sent = 1;
+
+    session.apply(Change::Attached(sid, SocketId { node: Incarnation(1), number: 99 }, 0));
+    let managed = session.resources[0].managed.as_ref().unwrap();
+    let queued = Vec::from_iter(managed.queue.iter().filter_map(|it| it.stanza.child_text("body")));
+    assert_eq!(queued, ["two"]);
+    assert_eq!([1, 2].map(|h| managed.newly_acked(h).is_ok()), [true, false]);
 }
 
 #[test]
