@@ -5,6 +5,7 @@
 
 mod administration;
 mod copy;
+mod fence;
 mod handlers;
 mod homes;
 mod inbox;

@@ -424,7 +424,7 @@ impl System {
             self.context.lifecycle.settled.store(true, Ordering::Relaxed);
         }
         if !self.takes_connections(Profile::Client) || self.lagging_listeners() > 0 {
-            return Err("starting: opening the ports for clients, servers and components");
+            return Err("opening the ports for clients, servers and components");
         }
         Ok(())
     }

@@ -10,17 +10,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use muster_actors::extension::DeliveryContext;
-use muster_actors::storage::Batch;
 use muster_backoff::Backoff;
-use muster_cluster::simulation;
-use muster_proto::accounts::LOCK;
 use muster_proto::site::entry::Content;
 use muster_proto::site::inbox;
-use muster_proto::store::{Codec, StoreError, Write};
+use muster_proto::store::{StoreError, Write};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::InboxTask;
+use crate::fence::store_token;
 use crate::handlers::{NOTICES, NoticeHandler};
 use crate::homes::HomeError;
 
@@ -150,12 +148,8 @@ impl InboxTask {
             return Ok(fence);
         }
 
-        let tokens = LOCK.with(Codec::JSON);
         let name = format!("notices@{}", inbox::owner(self.site, self.partition));
-        let token: u64 = simulation::random();
-
-        self.local.storage.write(Batch::unfenced(vec![tokens.put(&name, &token)])).await?;
-        Ok(tokens.require(&name, &token))
+        store_token(&*self.local.storage, &name).await
     }
 }
 

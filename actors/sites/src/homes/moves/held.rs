@@ -18,7 +18,7 @@ use muster_actors::extension::{
 };
 use muster_actors::storage::lock_in_slot;
 use muster_actors::{EntityKind, now};
-use muster_cluster::{Incarnation, Slot, hash64, simulation};
+use muster_cluster::{Incarnation, Slot, hash64};
 use muster_proto::accounts::LOCK;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::room::Room;
@@ -30,10 +30,11 @@ use muster_proto::site::link::Cursor;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Codec, Page, StoreError, Write};
+use muster_proto::store::{Page, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::fence::store_token;
 use crate::homes::HomeError;
 use crate::homes::records::{NodeRequest, partition_of};
 use crate::logs::SiteNotice;
@@ -379,7 +380,7 @@ impl Homes {
         let Some(releasing) = releasing else { return Ok(()) };
 
         let members = self.membership.others();
-        let condition = self.store_pause_token(address).await?;
+        let condition = store_token(&*self.storage, &token_name(address)).await?;
         self.ask_all_nodes(&NodeRequest::Pause(address.clone())).await?;
         while self.release_page(address, &entry).await? > 0 {}
 
@@ -387,16 +388,6 @@ impl Homes {
             return Err(HomeError::busy("A node has joined, which can hold further stanzas."));
         }
         self.activate(releasing, condition).await
-    }
-
-    /// Stores a new token. Returns the condition that no node has cancelled its pause since.
-    async fn store_pause_token(&self, address: &BareJid) -> Result<Write, StoreError> {
-        let tokens = LOCK.with(Codec::JSON);
-        let name = token_name(address);
-        let token: u64 = simulation::random();
-
-        self.write_unfenced(vec![tokens.put(&name, &token)]).await?;
-        Ok(tokens.require(&name, &token))
     }
 
     /// Marks the record as active, if the condition of the pause holds.
@@ -557,7 +548,7 @@ mod tests {
             local.options.sites.homes().merge(address.as_str(), record);
             tokio::time::pause();
 
-            let condition = local.homes.store_pause_token(&address).await.unwrap();
+            let condition = store_token(&*local.storage, &token_name(&address)).await.unwrap();
             assert!(local.homes.pause_holding(&address).await);
             let xml = b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>";
             local.router.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());
