@@ -73,18 +73,31 @@ impl Request for StopProgress {
     const NAME: &'static str = "stop-progress";
     const TIME_MAX: Duration = Duration::from_secs(2);
     type State = NodeContext;
-    /// The number of its [`Stage`], and its connections, moving slots and entities that are not stored.
-    type Response = (u8, usize);
+    type Response = PeerProgress;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(u8, usize), String> {
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<PeerProgress, String> {
         let stops = &context.lifecycle.stops;
-        let work = SocketRegistry::of(&context).count() + moving_slots(&context) + entities(&context);
+        let slots = moving_slots(&context);
+        let running = SocketRegistry::of(&context).count() + entities(&context);
         let unwritten = stops.unwritten.lock();
-        Ok((
-            stops.stage.load(Ordering::Acquire),
-            work + unwritten.len() + stops.writing.load(Ordering::Relaxed),
-        ))
+
+        Ok(PeerProgress {
+            stage: stops.stage.load(Ordering::Acquire),
+            work: slots + running + unwritten.len() + stops.writing.load(Ordering::Relaxed),
+            handover_epoch: (slots > 0).then(|| context.membership.epoch()),
+        })
     }
+}
+
+/// The state of another node's stop.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PeerProgress {
+    /// The number of its [`Stage`].
+    stage: u8,
+    /// Its connections, moving slots and entities that are not stored.
+    work: usize,
+    /// The epoch of its applied view, while its slots move.
+    handover_epoch: Option<Epoch>,
 }
 
 fn entities(context: &NodeContext) -> usize {
@@ -290,7 +303,10 @@ impl System {
 
     /// The remaining work of the other draining nodes in these stages. `None`: a node has not answered in time.
     async fn work_of_peers(&self, stages: Range<u8>) -> Option<usize> {
-        let work = |(stage, work)| if stages.contains(&stage) { 1 + work } else { 0 };
+        let work = |peer: PeerProgress| match stages.contains(&peer.stage) && !self.blocks(&peer) {
+            true => 1 + peer.work,
+            false => 0,
+        };
         let sum = async {
             loop {
                 let answers = self.context.requests.ask_each(self.draining_peers(), &StopProgress).await;
@@ -302,6 +318,14 @@ impl System {
             }
         };
         timeout(STALL_TIME_MAX, sum).await.ok()
+    }
+
+    /// Whether the handover of that node waits for the end of this one. A wait for that node would then be circular.
+    ///
+    /// A frozen node acknowledges no newer view, such as that of a node that has just joined.
+    fn blocks(&self, peer: &PeerProgress) -> bool {
+        self.context.lifecycle.stops.has_reached(Stage::Frozen)
+            && peer.handover_epoch.is_some_and(|epoch| epoch > self.context.membership.epoch())
     }
 
     /// The other nodes that own slots without a successor by the applied view, and have not left since.

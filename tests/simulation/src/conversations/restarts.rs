@@ -255,6 +255,26 @@ fn a_node_ends_only_after_the_other_one_has_stored_its_sessions() {
     });
 }
 
+/// The slower node applies the view with the new node. The faster one applies no more views, so it cannot acknowledge that one.
+#[test]
+fn a_node_that_has_stored_its_sessions_does_not_wait_for_a_handover_that_waits_for_it() {
+    for seed in 0..4 {
+        with_waiting_message(seed, nodes(2), async move |scene, ids| {
+            let new = scene.nodes.add();
+            let join = async {
+                wait_until(|| complete_stops(&scene) > 0).await;
+                start_node(&scene, new).await;
+            };
+            scene.network.slow(0, 1, Duration::from_millis(400));
+            tokio::join!(stop_each(&scene.nodes, &[0, 1], Duration::from_millis(100 * seed), false), join);
+
+            let longest = scene.nodes.longest_drain();
+            assert!(longest < Duration::from_secs(12), "seed {seed}: {longest:?}");
+            sessions_continue(&scene, new, &ids).await;
+        });
+    }
+}
+
 #[test]
 fn a_snapshot_survives_a_crash_before_its_use_and_does_not_return_after_a_later_one() {
     with_waiting_message(0, nodes(1), async |scene, ids| {
