@@ -53,7 +53,9 @@ const SERVICE_TIME_MAX: Duration = Duration::from_secs(10);
 const REST: Duration = Duration::from_secs(14);
 /// The time limit for the orderly stop of a node without other faults.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
-/// The same for a handover in steps. A step that waited for its own time limit would exceed it.
+/// The time in which all nodes learn by gossip that the replicas of a view are complete.
+const REPAIR_TIME: Duration = Duration::from_secs(2);
+/// [`DRAIN_TIME_MAX`] for a handover in steps. A step that waited for its own time limit would exceed it.
 const STEPPED_DRAIN_TIME_MAX: Duration = Duration::from_secs(14);
 
 /// The result of a history.
@@ -437,11 +439,14 @@ async fn inject_and_time_drains(
     let stays =
         acts.iter().filter(|act| nodes.count() == 2 && matches!(act.fault, fault::Fault::DrainAndStay(_)));
     let wait_for_drained: Duration = stays.map(|act| act.lasts).sum();
+    // After a restart of all nodes, replicas are missing. If all stop again then, each can wait for its own repair.
+    let full_stops = acts.iter().filter(|act| matches!(act.fault, fault::Fault::StopAll(_))).count();
+    let repairs = if full_stops > 1 { nodes.count() as u32 } else { 0 };
     let has_steps = limits.handover_step_entities < Limits::default().handover_step_entities;
     let time_max = if has_steps { STEPPED_DRAIN_TIME_MAX } else { DRAIN_TIME_MAX };
 
     inject_faults(acts, scene, rng).await;
-    if is_well && nodes.longest_drain() > time_max + wait_for_drained {
+    if is_well && nodes.longest_drain() > time_max + wait_for_drained + repairs * REPAIR_TIME {
         oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
     }
 }
