@@ -6,7 +6,6 @@ use anyhow::Context;
 use muster_testbed::Store;
 use rand::Rng;
 
-use super::drain_crash::{create_session, log_in};
 use super::{Fault, Injection};
 use crate::history::Restore;
 
@@ -43,7 +42,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.testbed.wait_until_ready(&all)?;
     injection.healed();
 
-    let mut client = log_in(injection, node, &phone)?;
+    let mut client = injection.log_in_at_node(node, &phone)?;
     client.send("<presence/>")?;
     if let Err(error) = client.expect(|stanza| stanza.contains(BODY)) {
         injection
@@ -57,8 +56,8 @@ fn leave_waiting_message(injection: &mut Injection<'_>, node: usize) -> anyhow::
     let prefix = format!("backup-{:08x}", injection.rng.random::<u32>());
     let [phone, sender] =
         ["phone", "sender"].map(|name| format!("{prefix}-{name}@{}", injection.testbed.config.domain));
-    let mut receiver = create_session(injection, node, &phone)?;
-    let mut sender = create_session(injection, node, &sender)?;
+    let mut receiver = injection.create_session(node, &phone)?;
+    let mut sender = injection.create_session(node, &sender)?;
 
     let hint = "<no-permanent-store xmlns='urn:xmpp:hints'/>";
     sender.send(&format!(

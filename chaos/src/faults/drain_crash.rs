@@ -32,7 +32,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let prefix = format!("drain-{:08x}", injection.rng.random::<u32>());
     let domain = &injection.testbed.config.domain;
     let accounts = Vec::from_iter((0..ACCOUNTS).map(|number| format!("{prefix}-{number}@{domain}")));
-    let clients = accounts.iter().map(|account| create_session(injection, last, account));
+    let clients = accounts.iter().map(|account| injection.create_session(last, account));
     let mut clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
 
     injection.step(format!("all nodes but {} are drained", injection.name(last)));
@@ -54,7 +54,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.testbed.wait_until_ready(&[last])?;
 
     for account in &accounts {
-        if !ask_roster(&mut log_in(injection, last, account)?, "get", "")?.contains(CONTACT) {
+        if !ask_roster(&mut injection.log_in_at_node(last, account)?, "get", "")?.contains(CONTACT) {
             injection.record_violation("rosters-are-kept", format!("{account} has lost a confirmed contact"));
         }
     }
@@ -68,30 +68,6 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     }
     injection.healed();
     Ok(())
-}
-
-pub(super) fn log_in(
-    injection: &Injection<'_>,
-    node: usize,
-    account: &str,
-) -> anyhow::Result<BlockingClient> {
-    BlockingClient::log_in(injection.testbed.nodes[node].clients, account, &injection.accounts.password)
-}
-
-/// Creates an account with a resumable session. Such a session keeps its entity in memory after a failover.
-pub(super) fn create_session(
-    injection: &Injection<'_>,
-    node: usize,
-    account: &str,
-) -> anyhow::Result<BlockingClient> {
-    let status =
-        injection.testbed.nodes[node].observer.create_account(account, &injection.accounts.password)?;
-    ensure!((200..300).contains(&status), "the creation of {account} got the status {status}");
-
-    let mut client = log_in(injection, node, account)?;
-    client.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>")?;
-    client.expect(|element| element.starts_with("<enabled"))?;
-    Ok(client)
 }
 
 /// Returns the result of a roster request.

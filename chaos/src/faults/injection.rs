@@ -3,7 +3,8 @@
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use muster_testbed::client::Accounts;
+use anyhow::ensure;
+use muster_testbed::client::{Accounts, BlockingClient};
 use muster_testbed::interrupt;
 use muster_testbed::{DOMAIN, SITE_NAMES, Testbed};
 use rand::Rng;
@@ -190,6 +191,22 @@ impl<'a> Injection<'a> {
     #[must_use]
     pub fn name(&self, node: usize) -> String {
         self.testbed.node_name(node)
+    }
+
+    /// Logs in to an account at a node.
+    pub(super) fn log_in_at_node(&self, node: usize, account: &str) -> anyhow::Result<BlockingClient> {
+        BlockingClient::log_in(self.testbed.nodes[node].clients, account, &self.accounts.password)
+    }
+
+    /// Creates an account with a resumable session. Such a session keeps its entity in memory after a failover.
+    pub(super) fn create_session(&self, node: usize, account: &str) -> anyhow::Result<BlockingClient> {
+        let status = self.testbed.nodes[node].observer.create_account(account, &self.accounts.password)?;
+        ensure!((200..300).contains(&status), "the creation of {account} got the status {status}");
+
+        let mut client = self.log_in_at_node(node, account)?;
+        client.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>")?;
+        client.expect(|element| element.starts_with("<enabled"))?;
+        Ok(client)
     }
 
     /// Lets the fault last for the usual time.
