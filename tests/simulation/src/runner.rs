@@ -491,21 +491,29 @@ pub(crate) fn heal(scene: &FaultTargets) {
 /// Gives the healed cluster this time to recover, and checks that its deliveries end.
 async fn settle(scene: &FaultTargets, oracle: &Oracle, time: Duration) {
     wait_for_closed_links(&scene.nodes).await;
-
     sleep(time.min(REST)).await;
+
+    // A node that was just removed shows its closed link only after it has entered the view again.
+    if has_closed_link(&scene.nodes) {
+        wait_for_closed_links(&scene.nodes).await;
+        sleep(time.min(REST)).await;
+    }
+
     look_under_way(scene, oracle).await;
     sleep(time.saturating_sub(REST)).await;
 }
 
 /// Waits while a link stays closed because it has carried only pings. A longer closure than documented fails the later checks.
 async fn wait_for_closed_links(nodes: &Nodes) {
-    let has_closed_link =
-        |place| nodes.ask(place, |system| system.members().iter().any(|it| it.is_link_stalled)) == Some(true);
-
     let began = Instant::now();
-    while (0..nodes.count()).any(has_closed_link) && began.elapsed() < LINK_CLOSURE.max {
+    while has_closed_link(nodes) && began.elapsed() < LINK_CLOSURE.max {
         sleep(Duration::from_secs(1)).await;
     }
+}
+
+fn has_closed_link(nodes: &Nodes) -> bool {
+    let members = (0..nodes.count()).filter_map(|place| nodes.ask(place, |system| system.members()));
+    members.flatten().any(|member| member.is_link_stalled)
 }
 
 /// Checks that no delivery is in progress after a long time without messages. Pings continue during that time, so each
