@@ -19,6 +19,7 @@ use crate::message::call::Call;
 use crate::message::{NodeMessage, ReplicaError};
 use crate::runtime::metrics::count_dropped;
 use crate::state::registry::EntityRegistry;
+use crate::state::stops::Stage;
 
 /// With fewer actor threads, the thread of a link applies changes itself. That saves a wake-up.
 const QUEUE_THREADS_MIN: usize = 4;
@@ -163,6 +164,11 @@ impl NodeContext {
         kind: KindId,
         body: DecodedBody,
     ) {
+        // This node would not store the entity any more. The sender keeps its replica.
+        if self.lifecycle.stops.has_reached(Stage::Ending) {
+            return;
+        }
+
         let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes());
         // A slot starts after all its entities have arrived, unless the store has lost views. The slot has newer state then.

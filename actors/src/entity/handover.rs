@@ -98,7 +98,7 @@ impl<M: EntityKind> EntityActor<M> {
             if !is_nothing && M::SURVIVES_STOP {
                 let value =
                     stops::encode(self.context.membership.me(), machine, &tracker, self.context.clocks());
-                let name = SnapshotName { kind: M::ID, address: self.address.clone() };
+                let name = SnapshotName { kind: M::ID, address: self.address.clone(), is_replica: false };
                 self.context.lifecycle.stops.unwritten.lock().push((name, value));
             }
             self.commits = CommitPipeline::default();

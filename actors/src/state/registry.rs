@@ -9,7 +9,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Body, BodyError, Incarnation, Role, Slot, hash64};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Input, Timestamp};
+use muster_proto::machine::{Clocks, Input, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::session::sleeping::Summary;
 use muster_proto::session::{Session, Unloaded};
@@ -25,7 +25,7 @@ use crate::delivery::tracker::TrackerTime;
 use crate::kinds::compressed::Compressed;
 use crate::kinds::{EntityKind, KindId};
 use crate::message::NodeMessage;
-use crate::message::body::{self, ChangesBody, DecodedBody, EntitySnapshot};
+use crate::message::body::{self, AnyMachine, ChangesBody, DecodedBody, EntitySnapshot};
 use crate::message::call::Call;
 use crate::poison::panic_guard::PanicGuard;
 use crate::runtime::executor::Executor;
@@ -613,6 +613,8 @@ pub struct KindInfo {
     pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
     /// Reads a machine with its tracker.
     pub(crate) decode_stored: fn(&[u8]) -> Option<EntitySnapshot>,
+    /// The messages that wait in a replica: see [`EntityKind::prepare_stop`].
+    pub(crate) undelivered: fn(&dyn AnyMachine, Clocks) -> Vec<Stanza>,
 }
 
 impl KindInfo {
@@ -636,6 +638,12 @@ impl KindInfo {
             decode_stored: |bytes| {
                 let (machine, tracker): (Box<M>, _) = muster_cluster::from_bytes(bytes)?;
                 Some(EntitySnapshot { machine, tracker, old_holders: vec![] })
+            },
+            undelivered: |replica, clocks| {
+                let unpacked = replica.unpacked();
+                let machine = (unpacked.as_deref().unwrap_or(replica) as &dyn Any).downcast_ref::<M>();
+                let machine = machine.filter(|_| M::SURVIVES_STOP);
+                machine.map(|machine| machine.clone().prepare_stop(clocks)).unwrap_or_default()
             },
         }
     }

@@ -228,6 +228,15 @@ impl Replicas {
         taken
     }
 
+    /// Calls a function with each replica.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&BareJid, &Replica)) {
+        for shard in &self.shards {
+            for (address, replica) in shard.machines().iter() {
+                visit(address, replica);
+            }
+        }
+    }
+
     /// Marks replicas as stale, selected by owner and slot.
     pub fn mark_stale(&self, is_stale: impl Fn(Incarnation, Slot) -> bool) {
         let now = Instant::now();

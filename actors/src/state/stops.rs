@@ -3,6 +3,9 @@
 //! A snapshot has the encoding of links, so only its version and the next one can read it. Its header is JSON, and repeats the
 //! undelivered messages. So a node that cannot use the snapshot still delivers these. A backup has only the header.
 //!
+//! If a handover is unfinished, its entities can be in a link, and no node stores them. So the node also stores the header of
+//! each replica that it has. Their messages are delivered only for an entity that has no snapshot, and does not run.
+//!
 //! Each write of a node to these tables carries the epoch of a view in which that node is a member. A node raises the store's
 //! epoch before it reads. So the store refuses a late write of a removed node.
 
@@ -38,6 +41,8 @@ muster_proto::store::table! {
 
 /// Precedes the incarnation of a node that restores snapshots. If that node dies, the remaining snapshots are incomplete.
 pub(crate) const RESTORER_PREFIX: &str = "restorer ";
+/// Ends the field of a snapshot that comes from a replica. An address has no spaces.
+const REPLICA_SUFFIX: &str = " replica";
 /// The destination of an entity that moves to the store. No node has this incarnation.
 pub(crate) const STORE: Incarnation = Incarnation(u64::MAX);
 /// The number of records in [`SNAPSHOTS`].
@@ -56,6 +61,8 @@ pub(crate) enum Stage {
     Frozen,
     /// The store has all snapshots of the node.
     Stored,
+    /// The node takes no more entities of an unfinished handover.
+    Ending,
 }
 
 /// The state of a node that stores or restores entities.
@@ -165,11 +172,13 @@ pub(crate) async fn raise_fence(store: &dyn Storage, owner: &str, epoch: Epoch) 
 
 /// A command removes or creates this account. The sessions of a removed account must not continue.
 pub(crate) async fn discard_snapshot(store: &dyn Storage, account: &BareJid) -> Result<(), StoreError> {
-    let name = SnapshotName { kind: Session::ID, address: account.clone() };
-    let (owner, field) = (partition_name(name.partition()), name.field());
-    if SNAPSHOTS.contains(&owner, &field).read(store).await? {
-        change_stops(store, |stop| stop.is_complete = false).await?;
-        Store::write(store, vec![SNAPSHOTS.remove(&owner, &field)]).await?;
+    for is_replica in [false, true] {
+        let name = SnapshotName { kind: Session::ID, address: account.clone(), is_replica };
+        let owner = partition_name(name.partition());
+        if SNAPSHOTS.contains(&owner, &name.field()).read(store).await? {
+            change_stops(store, |stop| stop.is_complete = false).await?;
+            Store::write(store, vec![SNAPSHOTS.remove(&owner, &name.field())]).await?;
+        }
     }
     Ok(())
 }
@@ -191,16 +200,25 @@ pub(crate) fn partition_name(partition: u16) -> String {
 pub(crate) struct SnapshotName {
     pub(crate) kind: KindId,
     pub(crate) address: BareJid,
+    /// The snapshot has only the undelivered messages of a replica.
+    pub(crate) is_replica: bool,
 }
 
 impl SnapshotName {
     pub(crate) fn parse(field: &str) -> Option<Self> {
-        let (kind, address) = field.split_once(' ')?;
-        Some(Self { kind: KindId(kind.parse().ok()?), address: BareJid::stored(address).ok()? })
+        let of_replica = field.strip_suffix(REPLICA_SUFFIX).filter(|entity| entity.contains(' '));
+        let (kind, address) = of_replica.unwrap_or(field).split_once(' ')?;
+
+        Some(Self {
+            kind: KindId(kind.parse().ok()?),
+            address: BareJid::stored(address).ok()?,
+            is_replica: of_replica.is_some(),
+        })
     }
 
     pub(crate) fn field(&self) -> String {
-        format!("{} {}", self.kind.0, self.address)
+        let suffix = if self.is_replica { REPLICA_SUFFIX } else { "" };
+        format!("{} {}{suffix}", self.kind.0, self.address)
     }
 
     pub(crate) fn partition(&self) -> u16 {
@@ -227,13 +245,20 @@ pub(crate) fn encode<M: EntityKind>(
     tracker: &DeliveryTracker,
     clocks: Clocks,
 ) -> Vec<u8> {
-    let xml = |stanza: Stanza| String::from_utf8_lossy(&stanza.to_xml()).into_owned();
-    let undelivered = machine.prepare_stop(clocks).into_iter().map(xml).collect();
-    let header = Header { node, version: wire::version(), undelivered };
-    let mut value = serde_json::to_vec(&header).expect("a header is plain data");
-    value.push(b'\n');
+    let mut value = encode_header(node, &machine.prepare_stop(clocks));
     let body = muster_cluster::to_bytes(&(machine, tracker)).and_then(|body| compress_frame(&body).ok());
     value.extend(body.unwrap_or_default());
+    value
+}
+
+/// A stored form that has only these undelivered messages.
+pub(crate) fn encode_header(node: Incarnation, undelivered: &[Stanza]) -> Vec<u8> {
+    let xml = |stanza: &Stanza| String::from_utf8_lossy(&stanza.to_xml()).into_owned();
+    let header =
+        Header { node, version: wire::version(), undelivered: undelivered.iter().map(xml).collect() };
+
+    let mut value = serde_json::to_vec(&header).expect("a header is plain data");
+    value.push(b'\n');
     value
 }
 

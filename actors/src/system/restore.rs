@@ -27,7 +27,7 @@ use crate::handover::from_store::has_draining_owner;
 use crate::message::body::EntitySnapshot;
 use crate::message::call::Call;
 use crate::state::moving_slots::SlotKey;
-use crate::state::replicas::slot_of;
+use crate::state::replicas::{EntityName, slot_of};
 use crate::state::stops::{
     self, PARTITIONS, RESTORER_PREFIX, SNAPSHOTS, STOPS, SnapshotName, Stage, Stop, partition_name,
 };
@@ -157,6 +157,9 @@ fn has_ended(table: &RoutingTable, node: Incarnation) -> bool {
     table.member_of(node).is_none_or(|member| member.state == State::Down)
 }
 
+/// An entity that can continue, or else its undelivered messages.
+type Decoded = (SnapshotName, Result<EntitySnapshot, Vec<Stanza>>);
+
 /// The snapshots that one pass has found.
 #[derive(Default)]
 struct Counts {
@@ -253,23 +256,16 @@ impl Restore<'_> {
     }
 
     async fn read_partition(&self, partition: u16) -> Result<Counts, StoreError> {
-        let (store, owner) = (&*self.context.storage, partition_name(partition));
-        let (mut pages, mut counts) = (SNAPSHOTS.pages(&owner, PAGE_SIZE), Counts::default());
-        while let Some(fields) = pages.next_names(store).await? {
-            let own = fields.iter().filter(|field| self.takes(field));
-            let mut values = SNAPSHOTS.get_many(&owner, own).read(store).await?;
-            if !values.is_empty() {
-                self.wait_for_lease().await?;
-            }
-            values.retain(|(field, _)| self.takes(field));
-            counts.remaining += fields.len() - values.len();
-            if values.is_empty() {
-                continue;
-            }
-            let removals = values.iter().map(|(field, _)| SNAPSHOTS.remove(&owner, field)).collect();
-            let decoded = self.decode(partition, values).await;
-            write_as_member(self.context, self.me, removals).await?;
-            for (name, snapshot) in decoded {
+        let owner = partition_name(partition);
+        let mut pages = SNAPSHOTS.pages(&owner, PAGE_SIZE);
+        let mut counts = Counts::default();
+        let mut found = HashSet::default();
+        let mut of_replicas = Vec::new();
+
+        let is_replica = |field: &mut String| SnapshotName::parse(field).is_some_and(|name| name.is_replica);
+        while let Some(mut fields) = pages.next_names(&*self.context.storage).await? {
+            of_replicas.extend(fields.extract_if(.., is_replica));
+            for (name, snapshot) in self.take_page(partition, &fields, &mut counts).await? {
                 match snapshot.map(|snapshot| self.start_entity(&name, snapshot)) {
                     Ok(()) => counts.restored += 1,
                     Err(messages) => {
@@ -277,9 +273,58 @@ impl Restore<'_> {
                         self.deliver(&name, messages);
                     }
                 }
+                found.insert((name.kind, name.address));
+            }
+        }
+
+        // Replicas come last, because they only stand in for entities that have no snapshot.
+        for fields in of_replicas.chunks(PAGE_SIZE) {
+            for (name, header) in self.take_page(partition, fields, &mut counts).await? {
+                if let Err(messages) = header
+                    && self.is_lost(&name, &found)
+                {
+                    counts.unused += 1;
+                    self.deliver(&name, messages);
+                }
             }
         }
         Ok(counts)
+    }
+
+    /// Removes those of the fields from the store that this pass takes, and returns their snapshots.
+    async fn take_page(
+        &self,
+        partition: u16,
+        fields: &[String],
+        counts: &mut Counts,
+    ) -> Result<Vec<Decoded>, StoreError> {
+        let owner = partition_name(partition);
+        let own = fields.iter().filter(|field| self.takes(field));
+        let mut values = SNAPSHOTS.get_many(&owner, own).read(&*self.context.storage).await?;
+        if !values.is_empty() {
+            self.wait_for_lease().await?;
+        }
+
+        values.retain(|(field, _)| self.takes(field));
+        counts.remaining += fields.len() - values.len();
+        if values.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let removals = values.iter().map(|(field, _)| SNAPSHOTS.remove(&owner, field)).collect();
+        let decoded = self.decode(partition, values).await;
+        write_as_member(self.context, self.me, removals).await?;
+        Ok(decoded)
+    }
+
+    /// Whether the entity of a replica has neither a snapshot nor a running state. In a slot that has started, it can have continued.
+    fn is_lost(&self, name: &SnapshotName, found: &HashSet<EntityName>) -> bool {
+        let key = self.slot_key(name);
+        let registry = self.context.kinds.get(name.kind);
+
+        self.slots.contains(&key)
+            && !found.contains(&(name.kind, name.address.clone()))
+            && registry.is_some_and(|registry| !registry.is_running(key.1, &name.address))
     }
 
     /// A node that is about to be removed leaves the snapshots to the next owner. A lease also lapses briefly while nodes join.
@@ -295,11 +340,7 @@ impl Restore<'_> {
     }
 
     /// Decodes a page on one of the threads of actors.
-    async fn decode(
-        &self,
-        partition: u16,
-        values: Vec<(String, Vec<u8>)>,
-    ) -> Vec<(SnapshotName, Result<EntitySnapshot, Vec<Stanza>>)> {
+    async fn decode(&self, partition: u16, values: Vec<(String, Vec<u8>)>) -> Vec<Decoded> {
         let (context, stops) = (self.context, self.stops.clone());
         let with_kind = |(field, value): (String, Vec<u8>)| {
             let name = SnapshotName::parse(&field)?;
@@ -322,7 +363,7 @@ impl Restore<'_> {
         decoded.await.unwrap_or_default()
     }
 
-    fn start_entity(&self, SnapshotName { kind, address }: &SnapshotName, mut snapshot: EntitySnapshot) {
+    fn start_entity(&self, SnapshotName { kind, address, .. }: &SnapshotName, mut snapshot: EntitySnapshot) {
         // If this node was removed meanwhile, the next owner has found no snapshot and has started without it.
         let registry = self.context.kinds.get(*kind).filter(|_| self.context.membership.me() == self.me);
         let (Some(registry), slot) = (registry, slot_of(address)) else { return };

@@ -2,7 +2,8 @@
 //!
 //! Nodes that stop together pass each [`Stage`] together, and each stores its own slots. So no input is on its way when the
 //! entities are stored. If a wait ends early, the snapshots are still as good as replicas: senders repeat what is unconfirmed.
-//! Only the entities of a moving slot can be missing then. Such a stop ends with an [`IncompleteStop`].
+//! Only the entities of a moving slot can be missing then. Such a stop stores the messages of its replicas, and ends with an
+//! [`IncompleteStop`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,9 +25,11 @@ use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::message::call::Call;
 use crate::requests::Request;
+use crate::runtime::executor::Executor;
 use crate::state::moving_slots::Redundancy;
 use crate::state::stops::{
-    SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, fenced_batch, has_entity, partition_name,
+    SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, encode_header, fenced_batch, has_entity,
+    partition_name,
 };
 use crate::storage::{Batch, Retry};
 
@@ -254,6 +257,9 @@ impl System {
         context.kinds.iter().for_each(|registry| registry.freeze());
         context.kinds.iter().for_each(|registry| registry.call_each(|_| Some(Call::Leave(STORE))));
         let count = self.write_snapshots(me).await?;
+        if !has_all_entities {
+            self.write_messages_of_replicas(me).await?;
+        }
         self.write_stop(me, has_all_entities).await?;
         stops.stage.store(Stage::Stored as u8, Ordering::Release);
 
@@ -265,6 +271,7 @@ impl System {
             .await;
 
         if !has_all_entities {
+            self.write_late_snapshots(me).await?;
             return Err(IncompleteStop::Handover);
         }
         tracing::info!(count, "this node has stored its sessions and rooms");
@@ -402,6 +409,38 @@ impl System {
         (is_empty && are_encoded).then_some(count).ok_or(IncompleteStop::Entity)
     }
 
+    /// Stores the entities that have arrived after the first snapshots. Their senders have dropped their replicas.
+    async fn write_late_snapshots(&self, me: Incarnation) -> Result<(), IncompleteStop> {
+        let context = &self.context;
+        context.lifecycle.stops.stage.store(Stage::Ending as u8, Ordering::Release);
+        join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier)).await;
+
+        self.write_snapshots(me).await.map(drop)
+    }
+
+    /// Stores the undelivered messages of all replicas. A node keeps a replica of each entity that it has sent to its next owner.
+    ///
+    /// The rest of a replica's state must not continue, because its owner can still commit after this node has left.
+    async fn write_messages_of_replicas(&self, me: Incarnation) -> Result<(), IncompleteStop> {
+        let clocks = self.context.clocks();
+        let mut headers = Vec::new();
+        for registry in self.context.kinds.iter() {
+            registry.replicas.for_each(|address, replica| {
+                let undelivered = (registry.kind.undelivered)(&*replica.snapshot.machine, clocks);
+                if !undelivered.is_empty() {
+                    let name =
+                        SnapshotName { kind: registry.kind.id, address: address.clone(), is_replica: true };
+                    headers.push((name, encode_header(me, &undelivered)));
+                }
+            });
+        }
+
+        for batch in batches(headers) {
+            self.write_in_time(me, batch).await?;
+        }
+        Ok(())
+    }
+
     async fn write_stop(&self, me: Incarnation, is_complete: bool) -> Result<(), IncompleteStop> {
         let clocks = self.context.clocks();
         let peers = self.last_owners();
@@ -435,7 +474,7 @@ mod tests {
     fn a_batch_has_one_record_and_a_limited_size() {
         let snapshot = |number: usize, bytes| {
             let address = BareJid::new(&format!("u{number}@capulet.lit")).unwrap();
-            (SnapshotName { kind: KindId(0), address }, vec![0; bytes])
+            (SnapshotName { kind: KindId(0), address, is_replica: false }, vec![0; bytes])
         };
         let small = batches((0..20_000).map(|number| snapshot(number, 1)).collect());
         assert_eq!(small.iter().map(Vec::len).sum::<usize>(), 20_000);

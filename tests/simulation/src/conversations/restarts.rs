@@ -1,5 +1,7 @@
 //! All nodes stop in order, and start again.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use muster_actors::storage::Storage;
@@ -370,6 +372,88 @@ fn a_stop_during_a_handover_is_not_marked_complete() {
         assert_eq!(complete_stops(&scene), 0);
         assert_eq!(outcome, Err(IncompleteStop::Handover));
     });
+}
+
+/// No view removes one of two draining nodes for their broken link. So entities stay in that link until the stop gives up.
+#[test]
+fn a_stop_of_all_nodes_beside_a_cut_link_loses_no_waiting_message() {
+    let lost_sessions = Rc::new(Cell::new(0));
+    // These numbers count from the owner of the session.
+    for unreachable in [1, 2] {
+        for order in [[0, 1, 2], [0, 2, 1]] {
+            let lost_sessions = lost_sessions.clone();
+            with_waiting_message(0, nodes(3), async move |scene, ids| {
+                let owner = owner_of(&scene, &format!("u1@{DOMAIN}"));
+                let place = |number: usize| (owner + number) % 3;
+                scene.network.cut(owner, place(unreachable), true);
+                scene.network.cut(place(unreachable), owner, true);
+                stop_each(&scene.nodes, &order.map(place), Duration::from_millis(100), false).await;
+
+                let has_resumed = message_arrives_once_after_restart(&scene, &ids[1]).await;
+                lost_sessions.set(lost_sessions.get() + usize::from(!has_resumed));
+            });
+        }
+    }
+    assert!(lost_sessions.get() > 0, "no stop has left a session in a link");
+}
+
+/// The slow link delivers a session after its receiver has written its snapshots, and before its sender writes any.
+#[test]
+fn a_session_that_arrives_late_in_a_hurried_stop_is_stored() {
+    with_waiting_message(0, nodes(2), async |scene, ids| {
+        let sender = owner_of(&scene, &format!("u1@{DOMAIN}"));
+        let receiver = 1 - sender;
+        scene.network.set_distance(sender, receiver, Duration::from_millis(800));
+
+        let stop_receiver = async {
+            wait_until(|| scene.nodes.status(receiver).unwrap().slots_arriving > 0).await;
+            signal_twice(&scene, receiver, Duration::ZERO).await
+        };
+        let stop_sender = signal_twice(&scene, sender, Duration::from_millis(1_500));
+        let (outcome, _) = tokio::join!(stop_receiver, stop_sender);
+
+        assert_eq!(outcome, Err(IncompleteStop::Handover));
+        scene.network.set_distance(sender, receiver, Duration::ZERO);
+        message_arrives_once_after_restart(&scene, &ids[1]).await;
+    });
+}
+
+#[test]
+fn two_signals_to_all_nodes_lose_no_waiting_message() {
+    for seed in 0..4 {
+        with_waiting_message(seed, nodes(3), async move |scene, ids| {
+            let mut rng = crate::rng::Rng::new(seed);
+            for (from, to) in [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)] {
+                scene.network.slow(from, to, rng.millis(0, 60));
+            }
+
+            let stops = [0, 1, 2].map(|place| signal_twice(&scene, place, rng.millis(20, 150)));
+            let [first, second, third] = stops;
+            _ = tokio::join!(first, second, third);
+
+            message_arrives_once_after_restart(&scene, &ids[1]).await;
+        });
+    }
+}
+
+/// Starts all nodes, and checks the message of `u1`. Returns whether its session has continued.
+async fn message_arrives_once_after_restart(scene: &FaultTargets, id: &str) -> bool {
+    scene.network.heal();
+    for place in 0..scene.nodes.count() {
+        scene.nodes.start(place);
+    }
+    wait_ready(&scene.nodes, 0).await;
+    wait_until(|| !has_records_of_stop(scene)).await;
+
+    let (mut phone, answer) = resume(scene, 0, "u1", id).await;
+    let has_resumed = answer.name == "resumed";
+    if !has_resumed {
+        phone = handovers::log_in(scene, 0, "again", false).await;
+        phone.send("<presence/>").await.unwrap();
+    }
+
+    assert_eq!(count(&mut phone, "Hist!").await, 1, "resumed: {has_resumed}");
+    has_resumed
 }
 
 #[test]
