@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Resource, Session};
 use crate::hooks::State;
-use crate::machine::{ClusterTime, SessionRequest, SocketId};
+use crate::machine::{Env, SessionRequest, SocketId};
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 
 /// The time after a takeover in which connections repeat their unconfirmed stanzas, in milliseconds.
@@ -43,15 +43,21 @@ impl Resource {
     pub(super) fn is_of_client(&self, name: &str) -> bool {
         self.jid.resource().as_str().rsplit('/').next() == name.rsplit('/').next()
     }
+
+    /// Whether a new session with this name replaces the resource. `is_inline`: the client binds together with its login.
+    pub(super) fn is_replaced_by(&self, name: &str, is_inline: bool) -> bool {
+        self.jid.resource().as_str() == name || is_inline && self.is_of_client(name)
+    }
 }
 
 impl Session {
     /// The connection whose session the request would end, while that connection may still repeat stanzas.
-    pub(super) fn repeating_holder(&self, ask: &SessionRequest, now: ClusterTime) -> Option<SocketId> {
-        let SessionRequest::Bind { resource: Some(name), inline, .. } = ask else { return None };
-        let is_replaced =
-            |it: &Resource| it.jid.resource().as_str() == name || inline.is_some() && it.is_of_client(name);
-        let holder = self.resources.iter().find(|it| it.is_attached() && is_replaced(it))?;
-        (now < self.transient.repetitions_until).then_some(holder.socket)
+    pub(super) fn repeating_holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
+        let SessionRequest::Bind { resource, inline, .. } = ask else { return None };
+        let name = resource.as_deref();
+        let is_replaced = |it: &&Resource| name.is_some_and(|name| it.is_replaced_by(name, inline.is_some()));
+        let evicted = self.eviction_candidate(name, inline.is_some(), env);
+        let holder = self.resources.iter().filter(is_replaced).chain(evicted).find(|it| it.is_attached())?;
+        (env.now < self.transient.repetitions_until).then_some(holder.socket)
     }
 }

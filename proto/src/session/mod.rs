@@ -9,6 +9,7 @@ mod closing;
 pub(crate) mod daily_quota;
 pub mod delivery;
 mod directed_presence;
+mod eviction;
 pub(crate) mod guests;
 mod hidden_presence;
 mod iq;

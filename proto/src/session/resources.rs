@@ -16,8 +16,6 @@ use crate::write_queue::QueueState;
 
 /// Memory of nodes that counts as one record, in bytes.
 const RECORD_BYTES: usize = 64;
-/// The text of the error for a client above `limits.resources_max`.
-pub const TOO_MANY_CLIENTS: &str = "Too many of your clients are connected. Please close one of them.";
 
 /// A bound resource.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -114,9 +112,8 @@ impl Session {
         instead_of: Option<SocketId>,
         step: &mut Step<'_, Self>,
     ) {
-        let unconfirmed = self.holder(&ask).filter(|holder| instead_of != Some(*holder));
-        if let Some(holder) = self.repeating_holder(&ask, step.now).or(unconfirmed).filter(|it| *it != socket)
-        {
+        let unconfirmed = self.holder(&ask, step).filter(|holder| instead_of != Some(*holder));
+        if let Some(holder) = self.repeating_holder(&ask, step).or(unconfirmed).filter(|it| *it != socket) {
             return step.socket(socket, ToSocket::HeldBy(holder));
         }
         match ask {
@@ -141,11 +138,13 @@ impl Session {
         }
     }
 
-    /// The connection that has the requested session.
-    fn holder(&self, ask: &SessionRequest) -> Option<SocketId> {
+    /// The connection that has the requested session, or whose session the request would evict.
+    fn holder(&self, ask: &SessionRequest, env: &Env<'_>) -> Option<SocketId> {
         let holder = match ask {
-            SessionRequest::Bind { resource, .. } => {
-                resource.as_deref().and_then(|name| self.resource_named(name))
+            SessionRequest::Bind { resource, inline, .. } => {
+                let name = resource.as_deref();
+                let evicted = self.eviction_candidate(name, inline.is_some(), env);
+                name.and_then(|name| self.resource_named(name)).or(evicted.filter(|it| it.is_attached()))
             }
             SessionRequest::Resume { id, h } => stream_management::parse_resumption_id(id)
                 .and_then(|(sid, _)| self.resource(sid))
@@ -165,10 +164,6 @@ impl Session {
             return self.confirm_bind(socket, sid, jid, &request, step);
         }
         let name = request.resource.as_deref();
-        let is_new = |name: &str| self.resource_named(name).is_none();
-        if self.resources.len() >= step.options.limits.resources_max && name.is_none_or(is_new) {
-            self.evict_detached(step);
-        }
         if self.exists || request.anonymous {
             return match self.choose_jid(name, step) {
                 Ok(jid) => self.add_resource(jid, socket, &request, step),
@@ -191,22 +186,16 @@ impl Session {
 
     /// The full JID that the client requested, or a generated one.
     fn choose_jid(&self, request: Option<&str>, env: &Env<'_>) -> Result<FullJid, StanzaError> {
-        let jid = match request.filter(|request| !request.is_empty()) {
+        match request.filter(|request| !request.is_empty()) {
             Some(request) => self
                 .address
                 .with_resource_str(request)
-                .map_err(|_| Condition::BadRequest.text("This cannot be the name of a resource."))?,
+                .map_err(|_| Condition::BadRequest.text("This cannot be the name of a resource.")),
             None => {
                 let name = format!("{:016x}", env.random);
-                self.address.with_resource_str(&name).map_err(|_| Condition::InternalServerError)?
+                self.address.with_resource_str(&name).map_err(|_| Condition::InternalServerError.into())
             }
-        };
-        let others = self.resources.iter().filter(|resource| resource.jid != jid).count();
-        if others >= env.options.limits.resources_max {
-            // RFC 6120 §7.6.2.1.
-            return Err(Condition::ResourceConstraint.text(TOO_MANY_CLIENTS));
         }
-        Ok(jid)
     }
 
     fn add_resource(
@@ -216,6 +205,8 @@ impl Session {
         request: &BindRequest,
         step: &mut Step<'_, Self>,
     ) {
+        self.evict_for(&jid, request.inline.is_some(), step);
+
         // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
         let old = self.resources.iter().find(|resource| resource.jid == jid).map(|resource| resource.sid);
         if let Some(old) = old {

@@ -273,12 +273,18 @@ impl Session {
         if managed.is_attached() {
             step.socket(socket, sm_queue::overflow());
         }
+        self.record_expiry(sid, step);
+        self.close(sid, step);
+    }
+
+    /// Keeps the count of handled stanzas of a session that ends. A client that tries to resume gets it, and repeats only the rest.
+    pub(super) fn record_expiry(&mut self, sid: SessionId, step: &mut Step<'_, Self>) {
+        let Some((_, managed)) = self.managed(sid) else { return };
         if managed.is_resumable() {
             let until = ClusterTime(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
             let (nonce, handled) = (managed.nonce, managed.inbound_handled);
             self.commit(Change::Expired(ExpiredResource { sid, nonce, handled, until }), step);
         }
-        self.close(sid, step);
     }
 
     /// Ends sessions whose time limit has passed, and removes old entries of ended ones.
@@ -310,14 +316,6 @@ impl Session {
             .chain(self.transient.groups.next_timer())
             .chain(self.reserve_timer())
             .min()
-    }
-
-    /// Ends the disconnected session that would expire first, so that another client can bind a resource.
-    pub(super) fn evict_detached(&mut self, step: &mut Step<'_, Self>) {
-        let first = self.detached().min_by_key(|(_, detached)| detached.until).map(|(sid, _)| sid);
-        if let Some(sid) = first {
-            self.expire(sid, step);
-        }
     }
 
     /// The sessions without a connection. A session whose stanzas wait for the store expires later, because its client would send

@@ -345,8 +345,7 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
         "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='HT-SHA-256-NONE'>{proof}{token}</authenticate>"
     ));
     api.expect_login(JULIET, &["the token was revoked", "Gajim"]);
-    let clients = ["one", "two", "three"].map(|resource| api.bind(JULIET, resource));
-    api.expect_login(JULIET, &["too many devices"]);
+    let clients = ["one", "two"].map(|resource| api.bind(JULIET, resource));
     api.expect_login(JULIET, &["two"]);
     (0..4).for_each(|_| drop(api.authenticate("tybalt@capulet.lit", "PLAIN", "wrong", "")));
     api.expect_login("tybalt@capulet.lit", &["rate limit"]);

@@ -36,16 +36,33 @@ fn the_new_one_of_two_with_the_same_name_wins() {
 }
 
 #[test]
-fn only_so_many_resources_are_bound_at_once() {
+fn a_login_above_the_limit_evicts_the_oldest_session() {
     let mut world = crate::testing::new_world();
     world.options.limits.resources_max = 2;
     let one = world.bind("romeo@montague.lit/one");
-    world.bind("romeo@montague.lit/two");
-    let three = world.connect(&romeo(), Some("three"), false);
-    assert_eq!(world.refused(three).unwrap().condition, Condition::ResourceConstraint);
-    world.leaves(one);
-    let three = world.connect(&romeo(), Some("three"), false);
-    assert_eq!(world.refused(three), None);
+    let two = world.bind("romeo@montague.lit/two");
+
+    // A refused request and a replacement need no room.
+    world.connect(&romeo(), Some("\u{e0001}\u{0007}"), false);
+    let again = world.bind("romeo@montague.lit/two");
+    assert!(world.ended(one).is_none() && world.ended(two).is_some());
+
+    world.bind("romeo@montague.lit/three");
+    assert_eq!(world.ended(one).unwrap().condition, StreamCondition::Conflict);
+    assert!(world.ended(again).is_none());
+    assert_eq!(world.session("romeo@montague.lit").unwrap().resources.len(), 2);
+}
+
+#[test]
+fn a_login_with_a_device_password_evicts_a_session_of_that_password_first() {
+    let mut world = crate::testing::new_world();
+    world.options.limits.resources_max = 2;
+    let desktop = world.bind("romeo@montague.lit/desktop");
+    let phone = world.bind("romeo@montague.lit/~abcdefgh/one");
+
+    world.bind("romeo@montague.lit/~abcdefgh/two");
+
+    assert!(world.ended(desktop).is_none() && world.ended(phone).is_some());
 }
 
 #[test]

@@ -456,6 +456,28 @@ fn a_disconnected_session_makes_room_for_a_new_client() {
 }
 
 #[test]
+fn a_silent_session_is_evicted_before_an_older_one_and_its_messages_arrive_once() {
+    let mut world = crate::testing::new_world();
+    world.options.limits.resources_max = 2;
+    let phone = world.bind(PHONE);
+    let (romeo, juliet, id) = managed_lovers(&mut world);
+    write(&mut world, juliet, "romeo@montague.lit", "sent");
+    write(&mut world, romeo, JULIET, "acknowledged");
+    world.acks(juliet, 1);
+    write(&mut world, romeo, JULIET, "unacknowledged");
+    world.wait(10);
+
+    let chamber = world.bind("juliet@capulet.lit/chamber");
+    world.says(chamber, "<presence/>");
+
+    assert_eq!(world.ended(juliet).unwrap().condition, StreamCondition::Conflict);
+    assert!(world.ended(phone).is_none());
+    assert_eq!(bodies(&mut world, chamber), ["unacknowledged"]);
+    let late = world.resumes("juliet@capulet.lit", &id, 1);
+    assert_eq!(world.resumed(late), Some(Err(Some(1))));
+}
+
+#[test]
 fn answers_of_the_stream_itself_are_counted() {
     let mut world = crate::testing::new_world();
     let (_, juliet, id) = managed_lovers(&mut world);
