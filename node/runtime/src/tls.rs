@@ -1,8 +1,8 @@
 //! The TLS contexts of the listeners. Each connection gets its certificate from [`Certificates`].
 
+use std::fs::Permissions;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use muster_actors::select_certificates;
 use openssl::error::ErrorStack;
@@ -160,14 +160,20 @@ pub fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
     X509::stack_from_pem(&std::fs::read(path).unwrap_or_default())
 }
 
-/// The modification times of all certificate and key files.
-pub fn changed_at(config: &Config) -> Vec<Option<SystemTime>> {
-    let (tls, cluster) = (&config.tls, &config.cluster);
+/// The digest and the permissions of each file of certificates, keys and authorities. `None`: the file is unreadable.
+///
+/// Modification times would miss changes, because copies and archives can keep them. Permissions decide whether a key is accepted.
+pub fn file_states(config: &Config) -> Vec<Option<([u8; 32], Permissions)>> {
+    let tls = &config.tls;
+    let cluster = &config.cluster;
     let of_domains = config.domain_certificates.iter().flatten();
-    [&tls.certificate, &tls.key, &tls.client_ca, &cluster.ca, &cluster.certificate, &cluster.key]
+    let authorities = [&tls.client_ca, &cluster.ca, &config.federation.ca];
+
+    [&tls.certificate, &tls.key, &cluster.certificate, &cluster.key]
         .into_iter()
+        .chain(authorities)
         .flatten()
         .chain(of_domains.flat_map(|files| [&files.certificate, &files.key]))
-        .map(|path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
+        .map(|path| Some((sha256(&std::fs::read(path).ok()?), std::fs::metadata(path).ok()?.permissions())))
         .collect()
 }

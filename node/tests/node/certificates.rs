@@ -137,6 +137,36 @@ fn a_certificate_is_taken_up_on_sighup_and_on_change_and_a_wrong_one_is_not() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn a_new_certificate_with_the_old_modification_time_is_loaded() {
+    let folder = tempfile::tempdir().unwrap();
+    let staging = tempfile::tempdir().unwrap();
+    let authority = Authority::new();
+    let install = || {
+        let pem = authority.server(staging.path());
+        for name in ["tls.crt", "tls.key"] {
+            let staged = staging.path().join(name);
+            std::fs::File::open(&staged).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+            std::fs::rename(staged, folder.path().join(name)).unwrap();
+        }
+        X509::from_pem(pem.as_bytes()).unwrap()
+    };
+    write(folder.path(), "ca.pem", &authority.pem);
+    install();
+    let running = start_node(config(folder.path()));
+    let address = running.addresses(Kind::Client)[0];
+
+    // The node watches its files by the time that it handles a command.
+    let second = install();
+    running.send(Command::Reload);
+    wait_until(|| served(address) == second);
+
+    let third = install();
+    wait_until(|| served(address) == third);
+    running.stop().unwrap();
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn a_client_logs_in_with_a_certificate_that_names_its_account() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::new();

@@ -107,7 +107,7 @@ impl Certificates {
         let default_files = config.tls.certificate.clone().zip(config.tls.key.clone());
         let certificates = Self {
             domains: domains.collect(),
-            tickets: Arc::default(),
+            tickets: Arc::new(TicketKeys::new(config.options.server_secret.clone())),
             stored: RwLock::default(),
             default_files: default_files.map(|(certificate, key)| CertificateFiles { certificate, key }),
             default: ArcSwapOption::empty(),

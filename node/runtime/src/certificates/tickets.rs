@@ -3,6 +3,9 @@
 //! A node issues tickets with the newest key that it knows. If that key is a day old, the node creates one and sends it to all others.
 //! Keys are random, and stay out of the store, whose backups would keep them. Each node erases a key after a week.
 //!
+//! A ticket is encrypted with a key that is derived from such a random key and the server secret. So a rotation of the server secret
+//! replaces all keys, and a node refuses the old tickets when it stops accepting the old secret.
+//!
 //! A resumption in TLS 1.3 has its own key exchange, and early data is off. So a stolen key decrypts no recorded traffic.
 
 use std::collections::BTreeMap;
@@ -15,8 +18,10 @@ use muster_actors::{System, server_end_point};
 use muster_backoff::Backoff;
 use muster_cluster::simulation;
 use muster_openssl::{KeyName, KeySecret, Tickets};
+use muster_proto::secret::{LiveSecret, derive};
 use muster_proto::site::SiteId;
 use openssl::error::ErrorStack;
+use openssl::sha::sha256;
 use openssl::ssl::{SslContextBuilder, SslRef, SslVersion};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -38,11 +43,11 @@ const EXCHANGE_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY: Backoff = Backoff::millis(1_000, 300_000);
 
 /// The ticket keys that a node knows.
-#[derive(Default)]
 pub struct TicketKeys {
     /// Each key with the time of its expiry.
     keys: Mutex<BTreeMap<KeyName, (KeySecret, Instant)>>,
     exchanges: Refresher<()>,
+    server_secret: LiveSecret<Vec<u8>>,
 }
 
 /// All keys of a node, each with its remaining lifetime. The response has the keys of the other node.
@@ -61,6 +66,11 @@ impl Request for KeyExchange {
 }
 
 impl TicketKeys {
+    /// Starts without keys. The keys of tickets follow each replacement of `server_secret`.
+    pub(super) fn new(server_secret: LiveSecret<Vec<u8>>) -> Self {
+        Self { keys: Mutex::default(), exchanges: Refresher::default(), server_secret }
+    }
+
     /// Exchanges keys with all nodes: now, after this node has created one, and at an interval.
     pub fn share(self: Arc<Self>, system: &System) {
         system.requests().register::<KeyExchange>(&self);
@@ -117,16 +127,39 @@ impl TicketKeys {
     }
 }
 
+/// Converts the name of a random key to its name in tickets, or back. Each server secret gives other names.
+fn masked_name(name: &KeyName, server_secret: &[u8]) -> KeyName {
+    let mask = derive(server_secret, "ticket name");
+    std::array::from_fn(|index| name[index] ^ mask[index])
+}
+
+/// The key that encrypts tickets. Neither the random key nor the server secret alone reveals it.
+fn derived_key(random_key: &KeySecret, server_secret: &[u8]) -> KeySecret {
+    let key = derive(server_secret, "ticket key");
+    random_key.map(|part| sha256(&[key, part].concat()))
+}
+
 impl Tickets for TicketKeys {
     fn issuing_key(&self, ssl: &SslRef) -> (KeyName, KeySecret) {
         // A ticket of TLS 1.2 contains the secret of its connection. A ticket with a client's certificate would outlast its
         // expiry and the removal of its authority. Both get a key that no node keeps, because OpenSSL has announced a ticket.
         let may_resume = ssl.version2() == Some(SslVersion::TLS1_3) && ssl.peer_certificate().is_none();
-        if may_resume { self.current(Instant::now()) } else { rand::random() }
+        if !may_resume {
+            return rand::random();
+        }
+
+        let (name, random_key) = self.current(Instant::now());
+        let server_secret = self.server_secret.current();
+        (masked_name(&name, &server_secret), derived_key(&random_key, &server_secret))
     }
 
     fn accepted_key(&self, name: &KeyName) -> Option<KeySecret> {
-        self.keys.lock().get(name).filter(|(_, expiry)| *expiry > Instant::now()).map(|(secret, _)| *secret)
+        let server_secrets = self.server_secret.accepted();
+        let keys = self.keys.lock();
+        server_secrets.iter().find_map(|server_secret| {
+            let (random_key, expiry) = keys.get(&masked_name(name, server_secret))?;
+            (*expiry > Instant::now()).then(|| derived_key(random_key, server_secret))
+        })
     }
 
     fn data(&self, ssl: &SslRef) -> Vec<u8> {
@@ -147,6 +180,12 @@ mod tests {
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3_600);
+    const OLD: &[u8] = b"the old server secret";
+    const NEW: &[u8] = b"the new server secret";
+
+    fn new_node() -> Arc<TicketKeys> {
+        Arc::new(TicketKeys::new(OLD.to_vec().into()))
+    }
 
     /// Connects to a node with these keys. Returns whether the offered session was resumed, and the next session.
     async fn connect(keys: &Arc<TicketKeys>, session: Option<&[u8]>) -> (bool, Vec<u8>) {
@@ -174,7 +213,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_key_issues_tickets_for_a_day_and_all_nodes_erase_it_after_a_week() {
-        let [first, second, late] = [(); 3].map(|()| Arc::new(TicketKeys::default()));
+        let [first, second, late] = [(); 3].map(|()| new_node());
         let (_, old) = connect(&first, None).await;
         assert!(!connect(&second, Some(&old)).await.0);
         exchange(&first, &second).await;
@@ -197,9 +236,34 @@ mod tests {
         assert!(late.keys.lock().is_empty() && second.keys.lock().is_empty());
     }
 
+    #[tokio::test]
+    async fn a_rotation_of_the_server_secret_replaces_the_keys_of_all_nodes() {
+        let [first, second, removed] = [(); 3].map(|()| new_node());
+        let (_, old) = connect(&first, None).await;
+        exchange(&second, &first).await;
+        exchange(&removed, &first).await;
+
+        // Only the first node has switched to the new secret.
+        first.server_secret.replace(vec![NEW.to_vec(), OLD.to_vec()]);
+        second.server_secret.replace(vec![OLD.to_vec(), NEW.to_vec()]);
+        let (is_resumed, new) = connect(&first, Some(&old)).await;
+        assert!(is_resumed && connect(&second, Some(&new)).await.0);
+
+        for node in [&first, &second] {
+            node.server_secret.replace(vec![NEW.to_vec()]);
+            exchange(node, &removed).await;
+            assert!(!connect(node, Some(&old)).await.0 && connect(node, Some(&new)).await.0);
+        }
+        assert!(!connect(&removed, Some(&new)).await.0);
+        let (name, _) = first.current(Instant::now());
+        let new_key = first.accepted_key(&masked_name(&name, NEW)).unwrap();
+        assert_ne!(new_key, removed.accepted_key(&masked_name(&name, OLD)).unwrap());
+    }
+
     #[test]
     fn the_oldest_key_is_erased_at_the_limit() {
-        let (keys, start) = (TicketKeys::default(), Instant::now());
+        let keys = new_node();
+        let start = Instant::now();
         let names: Vec<KeyName> = (0..=KEYS_MAX).map(|_| rand::random()).collect();
         for (name, second) in names.iter().zip(0..) {
             keys.merge(
@@ -207,6 +271,7 @@ mod tests {
                 start + Duration::from_secs(second),
             );
         }
-        assert_eq!(names.iter().rposition(|name| keys.accepted_key(name).is_none()), Some(0));
+        let last_erased = names.iter().rposition(|name| keys.accepted_key(&masked_name(name, OLD)).is_none());
+        assert_eq!(last_erased, Some(0));
     }
 }

@@ -155,6 +155,28 @@ fn a_ticket_of_a_killed_node_resumes_at_other_nodes_and_after_a_new_certificate(
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn a_rotation_of_the_server_secret_ends_older_tickets() {
+    let folder = tempfile::tempdir().unwrap();
+    Authority::new().server(folder.path());
+    let at = folder.path().display();
+    let listener = |tls: &str| {
+        format!("[[listener]]\nkind = \"client\"\naddress = \"{}\"\ntls = \"{tls}\"\n", free_address())
+    };
+    let listeners = ["starttls", "starttls", "direct"].map(listener).concat();
+    let node = Api::with(&format!(
+        "{listeners}[[domain]]\nname = \"{DOMAIN}\"\n[tls]\ncertificate = \"{at}/tls.crt\"\nkey = \"{at}/tls.key\"\n"
+    ));
+    let old = session(&node, DIRECT, offer(None));
+    assert!(resumes(&node, DIRECT, &old));
+
+    node.does("POST", "/cluster/rotation", "/cluster/rotation", json!({ "secret": "replace" }));
+
+    assert!(!resumes(&node, DIRECT, &old));
+    assert!(resumes(&node, DIRECT, &session(&node, DIRECT, offer(None))));
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn a_ticket_is_valid_only_for_its_protocol_and_name_with_tls_1_3_and_without_a_client_certificate() {
     let files = TlsCluster::new();
     let node = files.start(0);
