@@ -43,10 +43,12 @@ pub use diagnostics::status::{NodeStatus, RingSample, RingStatus, Status};
 pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
+pub use overload::address_limits::{AddressLimit, LimitedAddress, network};
 pub use overload::admission::{AdmissionQueue, LoginPermit, NotAdmitted, PeerClass};
+pub use overload::failed_logins::{Attempt, LoginSource, Secret};
 pub use overload::json;
 pub use overload::planned::pause_after;
-pub use overload::rate_limits::{Admission, LoginSource, network};
+pub use overload::rate_limits::Admission;
 pub use overload::{
     FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder,
     RefusalCause, ShareKey, Shares,

@@ -1,6 +1,7 @@
 //! The settings that the state machines need: domains and limits. Every limit is finite.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Preference;
 use crate::authorization::ClusterRoles;
 use crate::domains::{DomainState, Quota};
-use crate::federation::{Federation, parent_domain};
+use crate::federation::{Federation, IpNet, parent_domain};
 use crate::machine::Timestamp;
 use crate::registries::Registries;
 use crate::room::config::Defaults;
@@ -288,8 +289,8 @@ crate::with_defaults! {
         pub resume_queue_bytes_max: usize = 4 * 1024 * 1024,
 
         /// Concurrent connections of one IP address that have no session.
-        pub connections_per_address_max: usize = 500,
-        /// New connections of one IP address in a second.
+        pub connections_per_address_max: usize = 5_000,
+        /// New connections of one IP address in a second, except those that log in.
         pub connections_per_address_per_second_max: u32 = 50,
         /// Failed logins from one IP address in a minute.
         pub failures_per_address_max: u32 = 60,
@@ -299,6 +300,8 @@ crate::with_defaults! {
         pub failures_from_new_addresses_max: u32 = 20,
         /// New accounts from one IP address in a day, except those that an administrator has invited. It may be 0.
         pub registrations_per_address_max: u32 = 20,
+        /// Networks in which many users share each address: see [`Limits::address_factor`].
+        pub shared_networks: Vec<IpNet>,
 
         /// Concurrent resources of one account.
         pub resources_max: usize = 32,
@@ -337,6 +340,12 @@ crate::with_defaults! {
 }
 
 impl Limits {
+    /// The factor for the limits of an IP address: 20 in the shared networks, and otherwise 1.
+    pub fn address_factor(&self, address: IpAddr) -> u64 {
+        let address = address.to_canonical();
+        if self.shared_networks.iter().any(|network| network.contains(&address)) { 20 } else { 1 }
+    }
+
     /// The limits that the XML reader applies.
     pub fn xml(&self) -> XmlLimits {
         XmlLimits { stanza_bytes_max: self.stanza_bytes_max }

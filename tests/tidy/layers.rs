@@ -46,6 +46,7 @@ const ACTORS_LAYERS: &[&str] = &[
     "services/block_lists",
     "services/accounts",
     "services/groups",
+    "services/login_limits",
     "services/registration",
     "services",
     "replication",

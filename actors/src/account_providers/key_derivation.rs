@@ -12,9 +12,9 @@ use muster_proto::sasl::{self, Credentials, Failure, PasswordError, Refusal};
 use muster_proto::store::StoreError;
 use tokio::task::{JoinError, spawn_blocking};
 
-use crate::overload::FairSemaphore;
+use crate::overload::{FairSemaphore, ShareKey};
 
-// queue: Password hashes of logins | half of the cores; {LOGIN_WAIT_MAX} of waiting | FIFO, domains in turn | – | The login gets `temporary-auth-failure`. A client that leaves causes no hash.
+// queue: Password hashes of logins | half of the cores; {LOGIN_WAIT_MAX} of waiting | FIFO, domains and their networks in turn | – | The login gets `temporary-auth-failure`. A client that leaves causes no hash.
 
 /// Derivations that run at once. One domain can use half of the cores, and one more permit is left for the others.
 static PERMITS: LazyLock<FairSemaphore> = LazyLock::new(|| {
@@ -44,18 +44,20 @@ pub async fn is_password(
     iterations: u32,
 ) -> Result<bool, StoreError> {
     let password = password.to_owned();
-    offload_login(account.domain().as_str(), move || sasl::is_password(&password, found.as_ref(), iterations))
-        .await
+    offload_login(account.domain().as_str().into(), move || {
+        sasl::is_password(&password, found.as_ref(), iterations)
+    })
+    .await
 }
 
 /// As [`offload`], for a login. The login fails if it gets no turn in time.
 pub(crate) async fn offload_login<T: Send + 'static>(
-    domain: &str,
+    share: ShareKey,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, StoreError> {
     let permit = match simulation::is_active() {
         true => Ok(None),
-        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(domain.into())).await.map(Some),
+        false => tokio::time::timeout(LOGIN_WAIT_MAX, PERMITS.acquire(share)).await.map(Some),
     };
     let permit =
         permit.map_err(|_| StoreError::Unavailable("too many passwords wait for their check".into()))?;
@@ -134,6 +136,6 @@ async fn a_login_that_gets_no_turn_in_time_fails_without_work() {
     let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
     let _permits =
         futures_util::future::join_all((0..half).map(|_| PERMITS.acquire("busy.lit".into()))).await;
-    let derived = offload_login::<()>("busy.lit", || unreachable!()).await;
+    let derived = offload_login::<()>("busy.lit".into(), || unreachable!()).await;
     assert!(matches!(derived, Err(StoreError::Unavailable(_))));
 }

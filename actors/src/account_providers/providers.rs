@@ -255,6 +255,22 @@ impl AccountProviders {
         Ok(())
     }
 
+    /// Writes data of an account, unless the store lacks its credentials.
+    ///
+    /// # Errors
+    /// The store failed. [`StoreError::Stale`]: the credentials have changed meanwhile.
+    pub(crate) async fn write_if_stored(
+        &self,
+        address: &BareJid,
+        mut writes: Vec<Write>,
+    ) -> Result<(), StoreError> {
+        let credentials = stored::CREDENTIALS.raw();
+        let Some(found) = credentials.get(address).read(self).await? else { return Ok(()) };
+
+        writes.insert(0, credentials.require(address, &found));
+        self.storage().write(Batch::unfenced(writes)).await
+    }
+
     /// Removes the credentials of an account from this node's cache.
     pub fn evict(&self, account: &BareJid) {
         self.cache.evict(account.as_str());

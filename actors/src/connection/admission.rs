@@ -27,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts the actor of a connection when the queue admits it. A drain waits for the connection meanwhile.
 pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
+    let is_rate_limited = connection.listener.rate_limited;
+    connection.admission.login.take_if(|permit| is_rate_limited && !permit.take_token());
     if connection.admission.login.is_some() {
         return SocketRegistry::open(context, connection);
     }
@@ -34,7 +36,12 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     let (context, guard) = (context.clone(), context.lifecycle.connection_guard());
     let admitted = async move {
         let (class, address) = (class_of(&connection), connection.admission.address);
-        let turn = context.overload.admission.acquire(class, address, closed(&mut connection.transport));
+        let turn = context.overload.admission.acquire(
+            class,
+            address,
+            is_rate_limited,
+            closed(&mut connection.transport),
+        );
         let outcome = match connection.admission.evictable() {
             Some(holder) => holder.run(turn).await,
             None => Ok(turn.await),

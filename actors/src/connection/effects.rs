@@ -1,11 +1,10 @@
 //! Performs the effects of a stream.
 
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
 use jid::BareJid;
-use muster_cluster::Slot;
+use muster_cluster::{Slot, hash64};
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::machine::SessionRequest;
@@ -14,6 +13,7 @@ use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::stream::{
     CloseReason, Effect, Input, LoginMethod, Profile, Registrant, StreamCondition, StreamError,
+    offered_hashes,
 };
 
 use super::unacked_events::SessionEvent;
@@ -21,7 +21,9 @@ use super::{Socket, State, close_reason_text};
 use crate::account_providers::key_derivation::{offload_login, while_active};
 
 use crate::federation::dane::PeerCertificates;
-use crate::overload::admission::LoginPermit;
+use crate::overload::ShareKey;
+use crate::overload::admission::{LoginPermit, network_and_address};
+use crate::overload::failed_logins::Secret;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -31,8 +33,8 @@ impl Socket {
     pub(super) fn feed(&mut self, input: Input<'_>, ctx: &mut Context<Self>) {
         let mut effects = Vec::new();
         let context = self.context.clone();
-        if self.login.is_some() {
-            self.resume_attempt();
+        if self.login.is_some() && !self.resume_attempt() {
+            self.stream.withdraw_credentials();
         }
         self.stream.handle(input, &context.env(&context.options.load()), &mut effects);
         for effect in effects {
@@ -192,10 +194,12 @@ impl Socket {
         self.with_permit(LoginPermit::begin_request);
         let (options, domain) =
             (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
+        // The networks of a domain take turns.
+        let share = ShareKey(hash64(domain.as_bytes()), network_and_address(self.peer()).0);
         let derived = async move {
-            Ok(while_active(&options, &domain, offload_login(&domain, move || derivation.run())).await??)
+            Ok(while_active(&options, &domain, offload_login(share, move || derivation.run())).await??)
         };
-        self.await_for_client(derived, Self::refund_attempt, ctx, |derived, socket, ctx| {
+        self.await_for_client(derived, Self::cancel_attempt, ctx, |derived, socket, ctx| {
             socket.with_permit(LoginPermit::end_request);
             match derived {
                 Ok(derived) => socket.feed(Input::Derived(derived), ctx),
@@ -215,7 +219,12 @@ impl Socket {
             if let Ok(Some(credentials)) = &found {
                 socket.note_credentials(revision, account, credentials);
             }
-            socket.feed(Input::Credentials(found), ctx);
+            let input = match found {
+                // The stream header has named the account, and a limit blocks its password. The stream only learns the mechanisms.
+                Ok(found) if !socket.resume_attempt() => Input::Hashes(Some(offered_hashes(found.as_ref()))),
+                found => Input::Credentials(found),
+            };
+            socket.feed(input, ctx);
             socket.wake();
         }));
     }
@@ -233,13 +242,22 @@ impl Socket {
     /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt
     /// counts as a failed login, so no client can register many accounts or try many tokens.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
-        let attempt = || self.context.overload.rate_limits.attempt(self.login_source(), None);
-        let is_refused = self.listener.rate_limited && attempt() != Ok(Duration::ZERO);
+        let is_refused = self.listener.rate_limited && !self.count_unnamed_failure();
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";
             self.feed(Input::Registered(Err(Condition::ResourceConstraint.text(text))), ctx);
         }
         is_refused
+    }
+
+    /// Counts a failed login of the address. Returns `false` if the address has reached its limit.
+    fn count_unnamed_failure(&self) -> bool {
+        let logins = &self.context.overload.failed_logins;
+        let attempt = logins.try_attempt(self.login_source(), &Secret::Unnamed);
+        let attempt = attempt
+            .inspect_err(|blocked| logins.note_blocked(self.login_source(), &Secret::Unnamed, *blocked));
+
+        attempt.map(|mut attempt| attempt.is_failure = true).is_ok()
     }
 
     fn register(&mut self, registrant: Registrant, ctx: &mut Context<Self>) {

@@ -1,11 +1,9 @@
-//! Counts the login attempts of a connection against the limits for failed logins.
+//! Counts the attempts of a connection against the [limits for failed logins](crate::overload::failed_logins).
 //!
-//! An attempt counts while the server works on it, so parallel guesses cannot exceed a limit. It does not count while the
-//! server waits for the client. After its end, it counts only if a password was tested and refused.
+//! The stream has the keys of an account only while the connection has an [`OpenAttempt`] for it. That attempt reserves its tokens
+//! whenever the stream can test a password, and not while the server waits for the client. A login with a token waits for no limit.
 
-use std::time::Duration;
-
-use actix::{AsyncContext, Context};
+use actix::Context;
 use jid::BareJid;
 use muster_proto::sasl::{Failure, Mechanism, Refusal};
 use muster_proto::store::StoreError;
@@ -13,89 +11,121 @@ use muster_proto::stream::Input;
 
 use super::{Socket, State};
 use crate::diagnostics::RATE_LIMITED;
-use crate::overload::Permit;
-use crate::overload::rate_limits::{LoginSource, TooManyFailures};
-
-// queue: Parallel logins to one account at the limit of failures | the login timeout | none | every {RETRY_PAUSE} | The connection closes.
-
-/// The pause of a login that waits for the results of parallel ones. The login timeout ends the wait.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+use crate::overload::failed_logins::{Attempt, Secret};
+use crate::overload::read_gate::WaitReason;
+use crate::services::login_limits::{self, TooManyFailures};
 
 /// An attempt without a result yet.
 pub(super) struct OpenAttempt {
     account: BareJid,
-    /// Set while the attempt counts.
-    counted: Option<Permit<(LoginSource, BareJid)>>,
-    /// The test of a password has begun. So the attempt counts even if the client leaves.
-    is_tested: bool,
+    /// `None`: the attempt is suspended.
+    reserved: Option<Attempt>,
 }
 
 impl Socket {
-    /// Counts a login attempt, and looks up the keys of the account when the rate limit allows it.
+    /// Looks up the keys of an account. For a password, the limits must allow an attempt first.
     pub(super) fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         self.take_limit();
-        if !self.listener.rate_limited {
+        // The stream header can have named another account.
+        self.cancel_attempt();
+        let is_token = self.stream.login_mechanism().is_some_and(|mechanism| !mechanism.tests_password());
+        if is_token || !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
         }
-        // The stream header can have named another account.
-        self.refund_attempt();
-        let undecided = &self.context.overload.rate_limits.undecided;
-        let has_parallel = undecided.is_held(&(self.login_source(), account.clone()));
-        let (wait, is_counted) = match self.count_attempt(&account) {
-            Ok(Duration::ZERO) => return self.fetch_keys(account, ctx),
-            Ok(wait) => (wait, true),
-            Err(TooManyFailures) if has_parallel => (RETRY_PAUSE, false),
-            Err(TooManyFailures) => {
-                self.note_throttled();
-                let throttled = Err(StoreError::Unavailable("too many failed logins".into()));
-                return self.feed(Input::Credentials(throttled), ctx);
+
+        self.set_attempt(account.clone(), None);
+        // After a stream header, the client can still choose a token.
+        if !self.tests_password() || self.resume_attempt() {
+            return self.fetch_keys(account, ctx);
+        }
+        self.await_attempt(account.clone(), ctx, |socket, is_allowed, ctx| {
+            if is_allowed {
+                return socket.fetch_keys(account, ctx);
             }
-        };
-        ctx.run_later(wait, move |socket, ctx| {
-            match socket.state {
-                State::Closing | State::Closed => {}
-                _ if is_counted => socket.fetch_keys(account, ctx),
-                _ => socket.look_up(account, ctx),
-            }
-            socket.wake();
+            let throttled = Err(StoreError::Unavailable("too many failed logins".into()));
+            socket.feed(Input::Credentials(throttled), ctx);
         });
     }
 
-    /// Counts a suspended attempt again, because the next input can test a password. Over a limit, the stream loses the keys.
-    pub(super) fn resume_attempt(&mut self) {
-        let suspended =
-            self.login.as_mut().and_then(|login| login.attempt.take_if(|it| it.counted.is_none()));
-        if suspended.is_some_and(|it| self.count_attempt(&it.account).is_err()) {
-            self.note_throttled();
-            self.stream.withdraw_credentials();
+    /// Whether the socket may read the next message of a SASL exchange. If that must wait for a limit, the socket is woken later.
+    pub(super) fn may_read_response(&mut self, ctx: &mut Context<Self>) -> bool {
+        if !self.tests_password() || self.resume_attempt() {
+            return true;
         }
+
+        let Some(account) = self.open_attempt().map(|attempt| attempt.account.clone()) else { return true };
+        self.gate.pause(WaitReason::Login);
+        self.await_attempt(account, ctx, |socket, _, _| socket.gate.resume());
+        false
     }
 
-    /// Stops counting the attempt, unless the test of its password has begun.
-    pub(super) fn suspend_attempt(&mut self) {
+    /// Waits for the limits. If they refuse the attempt, the stream loses the keys.
+    fn await_attempt(
+        &self,
+        account: BareJid,
+        ctx: &mut Context<Self>,
+        then: impl FnOnce(&mut Self, bool, &mut Context<Self>) + 'static,
+    ) {
+        let context = self.context.clone();
+        let source = self.login_source();
+        let secret = Secret::Password(account.clone());
+        let allowed = async move { login_limits::attempt(&context, source, &secret).await };
+
+        let on_result =
+            move |allowed: Result<Attempt, TooManyFailures>, socket: &mut Self, ctx: &mut Context<Self>| {
+                if socket.state != State::Open {
+                    return;
+                }
+
+                let is_allowed = allowed.is_ok();
+                match allowed {
+                    Ok(attempt) => socket.set_attempt(account, Some(attempt)),
+                    Err(TooManyFailures) => {
+                        socket.note_limit(RATE_LIMITED);
+                        socket.stream.withdraw_credentials();
+                        socket.cancel_attempt();
+                    }
+                }
+                then(socket, is_allowed, ctx);
+            };
+        self.await_for_client(allowed, |_| (), ctx, on_result);
+    }
+
+    /// Reserves the tokens of a suspended attempt, without waiting. Returns whether the stream may test a password with its keys.
+    pub(super) fn resume_attempt(&mut self) -> bool {
         let source = self.login_source();
         let attempt = self.login.as_mut().and_then(|login| login.attempt.as_mut());
-        if let Some(attempt) = attempt.filter(|it| !it.is_tested && it.counted.is_some()) {
-            self.context.overload.rate_limits.refund(source, Some(&attempt.account));
-            attempt.counted = None;
+        let Some(attempt) = attempt.filter(|it| it.reserved.is_none()) else { return true };
+
+        let secret = Secret::Password(attempt.account.clone());
+        attempt.reserved = self.context.overload.failed_logins.try_attempt(source, &secret).ok();
+        attempt.reserved.is_some()
+    }
+
+    /// Releases the tokens of the attempt, unless the test of its password has begun.
+    pub(super) fn suspend_attempt(&mut self) {
+        if let Some(attempt) = self.open_attempt() {
+            attempt.reserved.take_if(|reserved| !reserved.is_failure);
         }
     }
 
-    /// Notes that a key derivation or a provider tests the password of the attempt.
+    /// A key derivation or a provider tests the password. So the attempt counts as a failure even if the client leaves.
     pub(super) fn note_password_test(&mut self) {
-        if let Some(attempt) = self.login.as_mut().and_then(|login| login.attempt.as_mut()) {
-            attempt.is_tested = true;
+        if let Some(reserved) = self.open_attempt().and_then(|attempt| attempt.reserved.as_mut()) {
+            reserved.is_failure = true;
         }
     }
 
-    /// Ends the attempt of a client that has logged in to this account.
+    /// Ends the attempt of a client that has logged in to this account. A guest has proved nothing.
     pub(super) fn count_success(&mut self, account: &BareJid) {
-        let (attempt, source) = (self.take_counted_attempt(), self.login_source());
-        let limits = &self.context.overload.rate_limits;
-        match attempt {
-            Some(attempt) if attempt.account == *account => limits.succeeded(source, account),
-            Some(attempt) => limits.refund(source, Some(&attempt.account)),
-            None => {}
+        self.cancel_attempt();
+        if !self.has_found(account) {
+            return;
+        }
+
+        self.with_permit(|permit| permit.note_login());
+        if self.listener.rate_limited {
+            self.context.overload.failed_logins.note_login(self.login_source(), account);
         }
     }
 
@@ -106,39 +136,49 @@ impl Socket {
         if is_guess {
             crate::runtime::metrics::muster_login_failures_total().increment(1);
         }
-        // `verify_bearer` has counted a bearer token.
+        // `verify_bearer` counts bearer tokens.
         if !is_guess || !self.listener.rate_limited || mechanism == Mechanism::OAuthBearer.name() {
-            self.refund_attempt();
-        } else if self.take_counted_attempt().is_none() {
-            // The login has failed without a lookup.
-            _ = self.context.overload.rate_limits.attempt(self.login_source(), account);
+            return self.cancel_attempt();
+        }
+
+        // A component, or a name that no account can have, fails without a lookup.
+        let without_lookup = || {
+            let secret = account.cloned().map_or(Secret::Unnamed, Secret::Password);
+            self.context.overload.failed_logins.try_attempt(self.login_source(), &secret).ok()
+        };
+        let reserved = self.login.as_ref().and_then(|login| login.attempt.as_ref()?.reserved.as_ref());
+        if reserved.is_none()
+            && let Some(mut attempt) = without_lookup()
+        {
+            attempt.is_failure = true;
+        }
+        self.note_password_test();
+        self.take_attempt();
+    }
+
+    /// Ends the attempt without a failure.
+    pub(super) fn cancel_attempt(&mut self) {
+        if let Some(mut reserved) = self.take_attempt().and_then(|attempt| attempt.reserved) {
+            reserved.is_failure = false;
         }
     }
 
-    /// Returns the delay before the attempt may be checked.
-    fn count_attempt(&mut self, account: &BareJid) -> Result<Duration, TooManyFailures> {
-        let (limits, source) = (&self.context.overload.rate_limits, self.login_source());
-        let wait = limits.attempt(source, Some(account))?;
+    /// Whether a login with a password is in progress.
+    fn tests_password(&self) -> bool {
+        self.stream.login_mechanism().is_some_and(Mechanism::tests_password)
+    }
+
+    fn open_attempt(&mut self) -> Option<&mut OpenAttempt> {
+        self.login.as_mut()?.attempt.as_mut()
+    }
+
+    fn take_attempt(&mut self) -> Option<OpenAttempt> {
+        self.login.as_mut()?.attempt.take()
+    }
+
+    fn set_attempt(&mut self, account: BareJid, reserved: Option<Attempt>) {
         if let Some(login) = &mut self.login {
-            let counted = limits.undecided.try_acquire((source, account.clone()));
-            login.attempt = Some(OpenAttempt { account: account.clone(), counted, is_tested: false });
+            login.attempt = Some(OpenAttempt { account, reserved });
         }
-        Ok(wait)
-    }
-
-    /// The refund goes to the account that was charged. The client can name another account in the failed attempt.
-    pub(super) fn refund_attempt(&mut self) {
-        if let Some(attempt) = self.take_counted_attempt() {
-            self.context.overload.rate_limits.refund(self.login_source(), Some(&attempt.account));
-        }
-    }
-
-    fn take_counted_attempt(&mut self) -> Option<OpenAttempt> {
-        self.login.as_mut()?.attempt.take().filter(|attempt| attempt.counted.is_some())
-    }
-
-    fn note_throttled(&mut self) {
-        crate::runtime::metrics::muster_logins_throttled_total().increment(1);
-        self.note_limit(RATE_LIMITED);
     }
 }

@@ -172,9 +172,15 @@ impl Io {
         }
     }
 
-    /// Reads available data and passes it to `take`. `Ok(0)` is the end.
-    pub fn poll_read(&mut self, cx: &mut Context<'_>, take: impl FnOnce(&[u8])) -> Poll<io::Result<usize>> {
+    /// Reads at most `bytes_max` of the available data, and passes it to `take`. `Ok(0)` is the end.
+    pub fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes_max: usize,
+        take: impl FnOnce(&[u8]),
+    ) -> Poll<io::Result<usize>> {
         with_read_buffer(|buffer| {
+            let buffer = &mut ReadBuf::new(buffer.initialize_unfilled_to(bytes_max.min(READ_BYTES)));
             ready!(match self {
                 Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buffer),
                 Self::Tls(stream, reader) => reader.poll_read(stream, cx, buffer),

@@ -13,6 +13,7 @@ use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
+use crate::overload::failed_logins::Secret;
 
 /// The interval at which a socket checks whether its client still waits for slow work.
 const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,8 +60,13 @@ impl Socket {
     pub(super) fn admits_component(&self) -> bool {
         let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
         let Some(domain) = self.stream.account().filter(|_| is_limited) else { return true };
-        let limits = &self.context.overload.rate_limits;
-        limits.attempt(self.peer(), Some(domain)).map(|_| limits.succeeded(self.peer(), domain)).is_ok()
+        let logins = &self.context.overload.failed_logins;
+
+        let is_admitted = logins.try_attempt(self.login_source(), &Secret::Password(domain.clone())).is_ok();
+        if is_admitted {
+            logins.note_login(self.login_source(), domain);
+        }
+        is_admitted
     }
 
     /// Notes the result of a look-up that began at this revision.

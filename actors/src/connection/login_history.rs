@@ -1,7 +1,6 @@
 //! Reports the logins of a connection and their failures to the login history.
 
 use jid::{BareJid, FullJid};
-use muster_proto::session::resources::TOO_MANY_CLIENTS;
 use muster_proto::stream::{Framing, LoginMethod};
 
 use super::Socket;
@@ -52,10 +51,7 @@ impl Socket {
 
     /// The client that has authenticated gets no session. `text` is the error that the client gets.
     pub(super) fn record_no_session(&self, text: &str) {
-        let reason = match text {
-            TOO_MANY_CLIENTS => "too many devices are connected (limits.resources_max)".to_owned(),
-            text => format!("the client got no session: {text}"),
-        };
+        let reason = format!("the client got no session: {text}");
         self.record_after_login(LoginResult::Failed { reason: &reason, exists: true });
     }
 
@@ -75,7 +71,7 @@ impl Socket {
         }
     }
 
-    fn has_found(&self, account: &BareJid) -> bool {
+    pub(super) fn has_found(&self, account: &BareJid) -> bool {
         self.login.as_ref().is_some_and(|login| login.notes.found.as_ref() == Some(account))
     }
 

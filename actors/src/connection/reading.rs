@@ -31,7 +31,12 @@ impl Socket {
     /// Parses the rest of the last read, or reads once. Returns whether more input may follow at once.
     pub(super) fn take_input(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
         if !self.stream.has_unparsed() {
-            return self.may_take_input(cx, ctx) && self.read(cx, ctx);
+            return self.may_take_input(cx, ctx)
+                && if self.login.is_some() {
+                    self.read_before_session(cx, ctx)
+                } else {
+                    self.read(READ_BYTES, cx, ctx)
+                };
         }
         let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
@@ -112,13 +117,28 @@ impl Socket {
         }
     }
 
+    /// As [`Self::read`], within the bytes that the last turn covers, and within the limits for failed logins.
+    fn read_before_session(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+        let permit = self.admission.login.as_mut().map(|permit| permit.poll_input(cx));
+        let Poll::Ready(bytes_max) = permit.unwrap_or(Poll::Ready(READ_BYTES)) else { return false };
+        if !self.may_read_response(ctx) {
+            return false;
+        }
+
+        let has_more = self.read(bytes_max, cx, ctx);
+        if !self.stream.is_waiting_for_server() {
+            self.suspend_attempt();
+        }
+        has_more
+    }
+
     /// Reads once. Returns whether more input may follow at once.
-    fn read(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+    fn read(&mut self, bytes_max: usize, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
         if let Io::Relay(_) = self.io {
             return self.read_relayed(cx, ctx);
         }
         let mut io = std::mem::replace(&mut self.io, Io::Taken);
-        let read = io.poll_read(cx, |bytes| self.on_bytes(bytes, ctx));
+        let read = io.poll_read(cx, bytes_max, |bytes| self.on_bytes(bytes, ctx));
         self.io = io;
         match read {
             Poll::Pending => {
@@ -142,6 +162,7 @@ impl Socket {
     pub(super) fn on_bytes(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         self.has_received = true;
         ack_coalescing::note_read();
+        self.with_permit(|permit| permit.count_input(bytes.len()));
         let wait = match self.listener.profile == Profile::Client && !self.stream.is_relayed() {
             true => self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now()),
             false => Duration::ZERO,

@@ -14,7 +14,6 @@ use super::unacked_events::SessionEvent;
 use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
 use crate::delivery::input::is_response;
 use crate::federation::peer_metrics::ConnectionMetrics;
-use crate::overload::admission::LoginPermit;
 use crate::overload::read_gate::WaitReason;
 use crate::runtime::mailbox::later;
 
@@ -128,7 +127,7 @@ impl Socket {
             ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.sid.is_some() => {}
             ToSocket::Bound { sid, jid, inline } => {
                 self.open_session(sid, &jid, "bound", ctx);
-                self.with_permit(LoginPermit::begin_session);
+                self.admission.login.take_if(|permit| !permit.begin_session(&jid.to_bare()));
                 self.feed(Input::Bound(jid, inline), ctx);
                 self.reset_if_killed();
             }

@@ -248,7 +248,12 @@ async fn an_unknown_mechanism_gives_no_further_guess() {
         client.set_nonblocking(true).unwrap();
         let mut client = TcpStream::from_std(client).unwrap();
         let (peer, romeo) = (client.local_addr().unwrap().ip(), "romeo@capulet.lit".parse().unwrap());
-        let use_up = || while context.overload.rate_limits.attempt(peer, Some(&romeo)).is_ok() {};
+        let secret = crate::Secret::Password(romeo);
+        let use_up = || {
+            while let Ok(mut attempt) = context.overload.failed_logins.try_attempt(peer.into(), &secret) {
+                attempt.is_failure = true;
+            }
+        };
         let header = header.replace("to=", &format!("from='{named}@capulet.lit' to="));
         client.write_all(header.as_bytes()).await.unwrap();
         hears(&mut client, "</stream:features>").await;
@@ -385,7 +390,7 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let _all = waits.then(|| crate::overload::admission::tests::fill(&context.overload.admission));
         let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
-        let (_older, (admission, _)) = ([(); 7].map(|()| admit(1, 9).unwrap()), admit(1, 2).unwrap());
+        let (_older, admission) = ([(); 7].map(|()| admit(1, 9).unwrap()), admit(1, 2).unwrap());
         let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
         let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, true, None));
         let transport = port.accept().unwrap().0.into();
@@ -543,4 +548,39 @@ async fn only_tested_passwords_count_and_parallel_attempts_get_no_more_tests() {
         client.write_all(text.as_bytes()).await.unwrap();
         hears(&mut client, "<temporary-auth-failure").await;
     }
+}
+
+#[actix::test]
+async fn a_valid_token_logs_in_while_each_limit_for_failed_logins_is_reached() {
+    let context = context(Limits::default()).await;
+    let authenticate = |mechanism: &str, message: &[u8], more: &str| {
+        let message = data_encoding::BASE64.encode(message);
+        format!(
+            "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='{mechanism}'><user-agent id='phone'/>\
+             <initial-response>{message}</initial-response>{more}</authenticate>"
+        )
+    };
+    let request = "<request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
+    let with_password = authenticate("PLAIN", b"\0romeo\0r0m30", request);
+    let success = hears(&mut limited(&context, &with_password), "</success>").await;
+    let token = success.split(" token='").nth(1).unwrap().split('\'').next().unwrap();
+
+    let guess = |address: [u8; 4], name: &str| {
+        let secret = crate::Secret::Password(format!("{name}@capulet.lit").parse().unwrap());
+        let source = std::net::IpAddr::from(address).into();
+        if let Ok(mut attempt) = context.overload.failed_logins.try_attempt(source, &secret) {
+            attempt.is_failure = true;
+        }
+    };
+    for number in 0..100 {
+        guess([127, 0, 0, 1], &format!("n{number}"));
+        guess([127, 0, 0, 1], "romeo");
+        guess([198, 51, 100, number], "romeo");
+    }
+    hears(&mut limited(&context, &with_password), "<temporary-auth-failure").await;
+
+    let proof = muster_proto::sasl::Hash::Sha256.hmac(token.as_bytes(), b"Initiator");
+    let message = [b"romeo\0".as_slice(), &proof].concat();
+    let with_token = authenticate("HT-SHA-256-NONE", &message, "<fast xmlns='urn:xmpp:fast:0'/>");
+    hears(&mut limited(&context, &with_token), "</success>").await;
 }

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::printable;
+use crate::overload::address_limits::network;
 use crate::overload::eviction::EvictionOrder;
-use crate::overload::rate_limits::network;
 
 /// The reason for an attempt over a limit for failed logins.
 pub const RATE_LIMITED: &str =

@@ -11,12 +11,15 @@
 //! | [`Pacer`] | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
-//! [`rate_limits`] applies some of them to IP addresses. [`admission`] orders new connections, and limits the time of their logins.
+//! [`rate_limits`] and [`failed_logins`] apply some of them to IP addresses, with the values of [`address_limits`].
+//! [`admission`] orders new connections, and limits the time of their logins. `docs/overload.md` explains the whole design.
 
+pub mod address_limits;
 pub mod admission;
 pub mod backpressure;
 mod cpu_quota;
 pub mod eviction;
+pub mod failed_logins;
 pub(crate) mod fair_queue;
 pub mod json;
 pub mod load;
@@ -29,6 +32,7 @@ mod refusals;
 mod semaphore;
 mod shares;
 
+use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -41,7 +45,9 @@ use parking_lot::Mutex;
 use crate::requests::Requests;
 use crate::runtime::executor::Executor;
 use crate::runtime::membership::Membership;
+use address_limits::AddressLimits;
 use admission::AdmissionQueue;
+use failed_logins::FailedLogins;
 use load::LoadMeter;
 pub use network_limit::{NetworkLimit, NetworkPermit, PermitHolder};
 use pacer::Pacer;
@@ -56,8 +62,12 @@ pub struct Overload {
     pub load: Arc<LoadMeter>,
     /// The credit for bursts of clients and for busy rooms.
     pub pacer: Arc<Pacer>,
-    /// Limits for connections and login attempts.
+    /// The values of the limits for each address.
+    pub address_limits: Arc<AddressLimits>,
+    /// The counters of connections and registrations.
     pub rate_limits: RateLimits,
+    /// The counters of failed logins.
+    pub failed_logins: Arc<FailedLogins>,
     /// The queue of new connections.
     pub admission: Arc<AdmissionQueue>,
     /// Limits the log lines about refused stanzas: first those of components and servers, then those of clients.
@@ -82,11 +92,14 @@ impl Overload {
         membership: &Arc<Membership>,
         requests: &Arc<Requests>,
     ) -> Self {
+        let address_limits = AddressLimits::new(limits.clone());
         Self {
             load: Arc::default(),
             pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
-            rate_limits: RateLimits::new(limits.clone()),
-            admission: AdmissionQueue::new(executors),
+            rate_limits: RateLimits::new(address_limits.clone()),
+            failed_logins: FailedLogins::new(address_limits.clone()),
+            admission: AdmissionQueue::new(executors, address_limits.clone()),
+            address_limits,
             refusal_lines: Default::default(),
             memory_by_domain: Mutex::default(),
         }
@@ -97,6 +110,14 @@ impl Overload {
         self.load.set_admission_wait(self.admission.longest_wait());
         self.load.set_peer_delay(peer_delay);
         self.admission.set_load(self.load.utilization(), self.load.cluster_delay());
+    }
+
+    /// Resets all counters of an address, except that of its open connections.
+    pub(crate) fn release_address(&self, address: IpAddr) {
+        self.rate_limits.release(address);
+        self.failed_logins.release(address);
+        self.admission.release(address);
+        self.address_limits.release(address);
     }
 
     /// How long the work of users waits at this node, at its busier peers, or for the store. Planned work follows this delay.

@@ -25,7 +25,7 @@ muster_metrics::declare! {
         "The used share of this node's CPU time, plus the seconds that work waits. Below 1, the rest is headroom.";
     Gauge muster_users_delay_seconds():
         "How long the work of users waits at this node, at its busier peers, or for the store. Backups slow down with it.";
-    Gauge muster_logins_waiting(): "Connections in the admission queue, and admitted logins that wait for a busy cluster.";
+    Gauge muster_logins_waiting(): "Logins that wait for their admission or for a busy cluster, without networks that rarely log in.";
 }
 
 /// Sets the gauges.

@@ -283,29 +283,24 @@ impl System {
         self.report_fitness();
         reload::start(&self.context);
         access_log::start(&self.context);
+        crate::services::login_limits::start(&self.context);
         crate::services::block_lists::start(&self.context, self.on_owner());
         self
     }
 
     /// Accepts a connection of a simulation, unless a real port would refuse it.
-    pub fn connect(&self, pipe: Box<dyn Pipe>, listener: &Arc<ClientListener>) {
-        if !self.takes_connections(listener.profile) {
-            return;
+    pub fn connect(&self, pipe: Box<dyn Pipe>, peer: SocketAddr, listener: &Arc<ClientListener>) {
+        if self.takes_connections(listener.profile)
+            && let Some(admission) = self.admit(peer, listener, usize::MAX)
+        {
+            self.accept(AcceptedStream::Simulated(pipe), admission, listener);
         }
-        let admission = Admission::unlimited([127, 0, 0, 1].into());
-        self.accept(AcceptedStream::Simulated(pipe), admission, listener);
     }
 
-    /// Admits a connection from this address, with the time for which it must wait. The node has room for `free` more.
-    /// `None`: the address has too many connections.
-    pub fn admit(
-        &self,
-        peer: SocketAddr,
-        listener: &ClientListener,
-        free: usize,
-    ) -> Option<(Admission, Duration)> {
+    /// Admits a connection from this address. The node has room for `free` more. `None`: the address has too many connections.
+    pub fn admit(&self, peer: SocketAddr, listener: &ClientListener, free: usize) -> Option<Admission> {
         if !listener.rate_limited {
-            return Some((Admission::unlimited(peer.ip()), Duration::ZERO));
+            return Some(Admission::unlimited(peer.ip()));
         }
         let admitted = self.context.overload.rate_limits.admit(peer.ip(), free);
         if admitted.is_none() {
@@ -360,7 +355,7 @@ impl System {
     /// Calls must not overlap.
     pub fn replace_options(&self, options: Options) {
         self.context.options.replace(options);
-        self.context.overload.rate_limits.set_limits(&self.options().limits);
+        self.context.overload.address_limits.replace(self.options().limits.clone());
         SocketRegistry::of(&self.context).set_limits(&self.options().limits);
     }
 
@@ -658,7 +653,7 @@ impl System {
         };
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
-            waiting_logins: number(admission.waiting() + admission.delayed()),
+            waiting_logins: number(admission.waiting_users() + admission.delayed()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),

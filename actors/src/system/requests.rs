@@ -1,17 +1,19 @@
 //! Requests of the administration to nodes, accounts and rooms, and the limits for logins over HTTP.
 
-use std::time::Duration;
+use std::net::IpAddr;
 
 use jid::BareJid;
-use muster_cluster::hash64;
+use muster_cluster::{clock, hash64};
 use muster_proto::machine::Order;
 use muster_proto::stanza::{Stanza, Trace};
 
 use super::System;
 use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
-use crate::overload::rate_limits::LoginSource;
+use crate::overload::address_limits::LimitedAddress;
+use crate::overload::failed_logins::{Attempt, LoginSource, Secret};
 use crate::requests::{RequestError, Requests};
 use crate::router::entity_requests::{parse_response, until_safe};
+use crate::services::login_limits;
 
 impl System {
     /// The requests between nodes and between sites.
@@ -58,19 +60,27 @@ impl System {
         self.context().order_until_safe(account, order, |done| DeliveryContext::new(done, None)).await
     }
 
-    /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
-    /// attempts have failed.
-    pub fn login_attempt(&self, source: LoginSource, account: Option<&BareJid>) -> Option<Duration> {
-        self.context().overload.rate_limits.attempt(source, account).ok()
+    /// Waits until the limits for failed logins allow an attempt over HTTP. `None`: too many attempts have failed.
+    ///
+    /// The attempt counts as a failure until the caller says otherwise, so also if its client leaves.
+    pub async fn login_attempt(&self, source: LoginSource, secret: &Secret) -> Option<Attempt> {
+        let mut attempt = login_limits::attempt(self.context(), source, secret).await.ok()?;
+        attempt.is_failure = true;
+        Some(attempt)
     }
 
-    /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
-    pub fn login_undecided(&self, source: LoginSource, account: Option<&BareJid>) {
-        self.context().overload.rate_limits.refund(source, account);
-    }
-
-    /// The account has logged in from this address.
+    /// The account has logged in from this address, which becomes familiar.
     pub fn login_succeeded(&self, source: LoginSource, account: &BareJid) {
-        self.context().overload.rate_limits.succeeded(source, account);
+        self.context().overload.failed_logins.note_login(source, account);
+    }
+
+    /// The limits that have delayed or refused an address at this node in the last minute; at most 1,000.
+    pub fn limited_addresses(&self) -> Vec<LimitedAddress> {
+        self.context().overload.address_limits.list(clock::now())
+    }
+
+    /// Resets the counters of this address at this node. Its open connections still count.
+    pub fn release_address(&self, address: IpAddr) {
+        self.context().overload.release_address(address);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::clients::Refusal;
+use super::server::Backend;
 
 // queue: HTTP requests of one address, also uploads | {WAIT_MAX} of waiting; {BODY_BYTES_MAX} of bodies for all | FIFO | – | The client gets status 429, or 503 after an eviction. A client that leaves cancels its wait.
 
@@ -48,6 +50,8 @@ pub(super) enum BodyKind {
 pub(super) struct Budget {
     /// `None`: the listener has no rate limits.
     rates: Option<Mutex<HashMap<IpAddr, TokenBucket>>>,
+    /// The source of `limits.shared_networks`, once the listener runs.
+    pub(super) backend: OnceLock<Weak<dyn Backend>>,
     since: Instant,
     bodies: NetworkLimit,
     imports: NetworkLimit,
@@ -57,6 +61,7 @@ impl Budget {
     pub(super) fn new(is_rate_limited: bool) -> Self {
         Self {
             rates: is_rate_limited.then(Mutex::default),
+            backend: OnceLock::new(),
             since: Instant::now(),
             bodies: NetworkLimit::new(Duration::ZERO, || count_excess("memory")),
             imports: NetworkLimit::new(Duration::ZERO, || count_excess("memory")),
@@ -78,6 +83,9 @@ impl Budget {
 
     fn reserve(&self, address: IpAddr, bytes: u64) -> Duration {
         let Some(rates) = &self.rates else { return Duration::ZERO };
+        let backend = self.backend.get().and_then(Weak::upgrade);
+        let bytes = bytes / backend.map_or(1, |backend| backend.options().limits.address_factor(address));
+
         let (mut rates, now) = (rates.lock(), self.since.elapsed());
         // The map grows only if its entries are still needed.
         if rates.len() == rates.capacity() {

@@ -112,7 +112,8 @@ impl Clients {
                 None => count_excess("waiting_connections"),
             }
         };
-        queue.acquire(class, client.0, leaves).await.ok()
+        // The budget of the listener limits the rate of HTTP connections.
+        queue.acquire(class, client.0, false, leaves).await.ok()
     }
 
     /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.

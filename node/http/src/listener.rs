@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
@@ -122,19 +121,19 @@ impl HttpListener {
             .any(|it| self.serves(it))
     }
 
-    /// Admits the XMPP stream of a WebSocket or a BOSH session, with the time for which it must wait.
+    /// Admits the XMPP stream of a WebSocket or a BOSH session.
     pub(super) fn admit_stream(
         &self,
         backend: &dyn Backend,
         peer: Option<SocketAddr>,
-    ) -> Result<(System, Admission, Duration), Refusal> {
+    ) -> Result<(System, Admission), Refusal> {
         let system = backend.system().filter(|it| it.takes_connections(Profile::Client));
         let free = system.as_ref().map_or(0, |it| it.free_connections(listen::connections_max()));
         let (Some(system), Some(peer), 1..) = (system, peer, free) else {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "this node accepts no clients now"));
         };
-        let (admission, wait) = system.admit(peer, &self.sockets, free).ok_or(TOO_MANY)?;
-        Ok((system, admission, wait))
+        let admission = system.admit(peer, &self.sockets, free).ok_or(TOO_MANY)?;
+        Ok((system, admission))
     }
 
     fn has_host(&self, name: &str) -> bool {

@@ -100,6 +100,9 @@ impl Worker {
         clients: Arc<Clients>,
         content: Content,
     ) -> Result<boxed::BoxService<TcpStream, (), actix_http::error::DispatchError>, ()> {
+        let (Content::Pages(_, backend) | Content::Files(.., backend)) = &content;
+        clients.budget.backend.get_or_init(|| Arc::downgrade(backend));
+
         let routes = match content.clone() {
             Content::Pages(listener, backend) => backend.routes(listener).await?,
             Content::Files(files, ..) => {

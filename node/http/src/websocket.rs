@@ -48,9 +48,8 @@ pub(super) async fn upgrade(
             Ok((answer, listener.admit_stream(&*backend, request.peer_addr())?))
         });
     match accepted {
-        Ok((answer, (system, mut admission, wait))) => {
+        Ok((answer, (system, mut admission))) => {
             admission.login = connection.demand.permit.take();
-            tokio::time::sleep(wait).await;
             timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
             system.accept(connection.into_stream()?, admission, &listener.sockets);
             Ok(())

@@ -280,17 +280,15 @@ async fn finish(
         return Err(refuse(StatusCode::FORBIDDEN, &text));
     }
     // The attempt counts against the address, because each one costs a request to the provider.
-    let wait = system.login_attempt(peer.into(), None);
-    let wait = wait.ok_or_else(|| {
+    let attempt = system.login_attempt(peer.into(), &muster_actors::Secret::Unnamed).await;
+    let mut attempt = attempt.ok_or_else(|| {
         refuse(StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please wait a minute.")
     })?;
-    tokio::time::sleep(wait).await;
     let user = verifier
         .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref())
         .await;
-    if !matches!(user, Err(BearerError::Invalid(_))) {
-        system.login_undecided(peer.into(), None);
-    }
+    attempt.is_failure = matches!(user, Err(BearerError::Invalid(_)));
+    drop(attempt);
     let user = user.map_err(|error| failed(&flow.domain, &url, &error))?;
     let origin = forwarding::origin(request);
     let home = other_home(&system.options(), &user.account);

@@ -7,7 +7,6 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use muster_metrics::Outage;
@@ -16,13 +15,10 @@ use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::{SockFilter, SockRef};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error::StartError;
 use crate::proxy_protocol::PendingHeaders;
-
-// queue: Connections of addresses above their rate limit | {DELAYED_MAX} for each listener | by the end of their delay | – | The connection closes.
 
 /// The number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 4096;
@@ -163,9 +159,6 @@ fn without_reserve(limit: usize) -> usize {
     limit.saturating_sub(RESERVED_DESCRIPTORS).max(limit / 2)
 }
 
-/// The number of connections on one listener that are delayed because of their address. Further ones are closed.
-const DELAYED_MAX: usize = 1024;
-
 /// Decides about new connections.
 pub trait AdmissionPolicy: 'static {
     /// The permit of an accepted connection.
@@ -177,8 +170,8 @@ pub trait AdmissionPolicy: 'static {
     /// The port has followed [`Self::takes_connections`]. After `false`, [`Self::accept`] has got all its connections.
     fn report_open(&self, _is_open: bool) {}
 
-    /// Whether no connection can be accepted, given the number of delayed ones. Then the port closes too.
-    fn is_full(&self, _waiting: usize) -> bool {
+    /// Whether no connection can be accepted. Then the port closes too.
+    fn is_full(&self) -> bool {
         false
     }
 
@@ -187,8 +180,8 @@ pub trait AdmissionPolicy: 'static {
         false
     }
 
-    /// A permit for a connection from this address, and its delay, given the number of delayed ones. `None` refuses the connection.
-    fn admit(&self, peer: SocketAddr, waiting: usize) -> Option<(Self::Permit, Duration)>;
+    /// A permit for a connection from this address. `None` refuses the connection.
+    fn admit(&self, peer: SocketAddr) -> Option<Self::Permit>;
 
     /// The silence after which the server pings a client.
     fn idle_time_max(&self) -> Duration;
@@ -199,12 +192,11 @@ pub trait AdmissionPolicy: 'static {
 
 /// Opens and closes the port as the policy demands, and accepts its connections. Runs until the future is dropped.
 pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
-    let (delayed, pending) = (JoinSet::new(), PendingHeaders::default());
-    let mut acceptor = Acceptor { admission: Rc::new(admission), delayed, pending, logged: None };
+    let mut acceptor = Acceptor { admission, pending: PendingHeaders::default(), logged: None };
     let (address, outage) = (port.address, Outage::of("listener", port.address.to_string()));
     loop {
         while !acceptor.wants_connections() {
-            let has_waiting = !acceptor.delayed.is_empty() || !acceptor.pending.is_empty();
+            let has_waiting = !acceptor.pending.is_empty();
             // A full node stays ready, because its present clients need it.
             acceptor.admission.report_open(has_waiting || acceptor.admission.takes_connections());
             let _ = timeout(CLOSED_CHECK_INTERVAL, acceptor.accept(None)).await;
@@ -227,18 +219,16 @@ pub async fn accept_all<A: AdmissionPolicy>(port: &mut Port, admission: A) {
     }
 }
 
-/// The connections of one port that the actors have not taken yet. Its tasks end with it.
+/// The connections of one port that the actors have not taken yet.
 struct Acceptor<A> {
-    admission: Rc<A>,
-    delayed: JoinSet<()>,
+    admission: A,
     pending: PendingHeaders,
     logged: Option<Instant>,
 }
 
 impl<A: AdmissionPolicy> Acceptor<A> {
     fn wants_connections(&mut self) -> bool {
-        while self.delayed.try_join_next().is_some() {}
-        let is_full = self.admission.is_full(self.delayed.len());
+        let is_full = self.admission.is_full();
         if is_full {
             self.report_exhaustion(&"clients use all available file descriptors");
         }
@@ -282,7 +272,7 @@ impl<A: AdmissionPolicy> Acceptor<A> {
             },
         };
         match next.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
-            Ok((socket, peer)) if !self.admission.is_full(self.delayed.len()) => self.admit(socket, peer),
+            Ok((socket, peer)) if !self.admission.is_full() => self.admit(socket, peer),
             Err(error) if is_exhaustion(&error) => {
                 self.report_exhaustion(&error);
                 sleep(PAUSE).await;
@@ -293,19 +283,11 @@ impl<A: AdmissionPolicy> Acceptor<A> {
         true
     }
 
-    fn admit(&mut self, socket: TcpStream, peer: SocketAddr) {
-        let Some((permit, wait)) = self.admission.admit(peer, self.delayed.len()) else { return };
+    fn admit(&self, socket: TcpStream, peer: SocketAddr) {
+        let Some(permit) = self.admission.admit(peer) else { return };
         // If the connection is closed already, the next read notices it.
         let _ = keep_alive(&socket, peer, self.admission.idle_time_max());
-        if wait.is_zero() {
-            self.admission.accept(socket, permit);
-        } else if self.delayed.len() < DELAYED_MAX {
-            let admission = self.admission.clone();
-            self.delayed.spawn_local(async move {
-                sleep(wait).await;
-                admission.accept(socket, permit);
-            });
-        }
+        self.admission.accept(socket, permit);
     }
 
     /// Logs and counts a lack of resources, once in each interval while it lasts.
@@ -344,6 +326,7 @@ fn is_exhaustion(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
+    use std::rc::Rc;
 
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
     use tokio::sync::watch;
@@ -362,7 +345,6 @@ mod tests {
     /// Admits all connections, and passes them to the test.
     struct TestPolicy {
         node: Rc<Node>,
-        wait: Duration,
         accepted: UnboundedSender<TcpStream>,
     }
 
@@ -377,12 +359,12 @@ mod tests {
             self.node.is_open.send_replace(is_open);
         }
 
-        fn is_full(&self, _: usize) -> bool {
+        fn is_full(&self) -> bool {
             self.node.is_full.get()
         }
 
-        fn admit(&self, _: SocketAddr, _: usize) -> Option<((), Duration)> {
-            Some(((), self.wait))
+        fn admit(&self, _: SocketAddr) -> Option<()> {
+            Some(())
         }
 
         fn idle_time_max(&self) -> Duration {
@@ -403,11 +385,11 @@ mod tests {
     }
 
     /// An open port for tests: its node, its address, and the admitted connections.
-    async fn listening(wait: Duration) -> (Rc<Node>, SocketAddr, UnboundedReceiver<TcpStream>) {
+    async fn listening() -> (Rc<Node>, SocketAddr, UnboundedReceiver<TcpStream>) {
         let mut port = Port::reserve(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let (node, address, (came, accepted)) = (Rc::<Node>::default(), port.address(), unbounded_channel());
         assert!(is_refused(address), "the node is starting");
-        let policy = TestPolicy { node: node.clone(), wait, accepted: came };
+        let policy = TestPolicy { node: node.clone(), accepted: came };
         tokio::task::spawn_local(async move { accept_all(&mut port, policy).await });
         node.reports(true).await;
         (node, address, accepted)
@@ -420,7 +402,7 @@ mod tests {
     #[tokio::test]
     async fn accepted_connections_have_tcp_keep_alive_with_jitter() {
         let test = async {
-            let (_, address, mut accepted) = listening(Duration::from_millis(10)).await;
+            let (_, address, mut accepted) = listening().await;
             let client = TcpStream::connect(address).unwrap();
             let socket = accepted.recv().await.unwrap();
             assert!(sockopt::socket_keepalive(&socket).unwrap());
@@ -437,7 +419,7 @@ mod tests {
     #[tokio::test]
     async fn connections_above_the_limit_are_refused() {
         let test = async {
-            let (node, address, _accepted) = listening(Duration::ZERO).await;
+            let (node, address, _accepted) = listening().await;
             node.is_full.set(true);
             node.reports(true).await;
             assert!(is_refused(address));
@@ -448,7 +430,7 @@ mod tests {
     #[tokio::test]
     async fn a_port_that_closes_passes_on_each_established_connection_and_opens_again() {
         let test = async {
-            let (node, address, mut accepted) = listening(2 * HANDSHAKE_TIME_MAX).await;
+            let (node, address, mut accepted) = listening().await;
             // This thread is blocked, so these wait in the kernel.
             let queued = Vec::from_iter((0..20).map(|_| TcpStream::connect(address).unwrap()));
             node.is_draining.set(true);

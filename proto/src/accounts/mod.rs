@@ -7,6 +7,7 @@
 mod access;
 mod creation;
 pub mod device_passwords;
+pub mod familiar_addresses;
 pub mod files;
 mod lock;
 pub mod mirror;

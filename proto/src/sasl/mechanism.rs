@@ -28,6 +28,11 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
+    /// Whether the mechanism tests a password, which an attacker could guess.
+    pub fn tests_password(self) -> bool {
+        matches!(self, Self::Scram { .. } | Self::Plain)
+    }
+
     /// All mechanisms without tokens, strongest first.
     pub const ALL: [Self; 10] = [
         Self::External,

@@ -91,6 +91,16 @@ impl Stream {
         self.presented_tokens.as_ref()?.device_password.as_deref()
     }
 
+    /// The mechanism of the login in progress.
+    pub fn login_mechanism(&self) -> Option<Mechanism> {
+        match &self.state {
+            State::AwaitingSaslResponse(login) | State::CheckingCredentials(login) => {
+                Some(login.exchange.mechanism())
+            }
+            _ => None,
+        }
+    }
+
     /// The id that the resource must contain, if the login does not carry the roles of its account.
     pub(super) fn restriction(&self) -> Option<&str> {
         self.device_password().or(self.presented_tokens.as_ref()?.is_visiting.then_some(VISITING))

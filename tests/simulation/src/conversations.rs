@@ -23,6 +23,7 @@ mod repetitions;
 mod replication;
 mod requests;
 mod restarts;
+mod shared_addresses;
 mod sleep;
 mod socket_copies;
 

@@ -31,6 +31,7 @@ mod runner;
 pub mod sites;
 mod store;
 mod tasks;
+mod wrong_passwords;
 
 pub use blocking::BlockingWorld;
 pub use environment::skip_with_deadlines;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,6 +18,13 @@ pub type HostId = usize;
 
 /// The location of clients.
 pub const OUTSIDE: HostId = usize::MAX;
+
+/// The addresses of a carrier's NAT, which all clients share. Two of them are in one network.
+pub const SHARED_ADDRESSES: [IpAddr; 3] = [
+    IpAddr::V4(Ipv4Addr::new(100, 64, 0, 1)),
+    IpAddr::V4(Ipv4Addr::new(100, 64, 0, 2)),
+    IpAddr::V4(Ipv4Addr::new(100, 64, 1, 1)),
+];
 
 /// The kind of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +80,7 @@ struct State {
 
 #[derive(Default)]
 struct Listener {
-    waiting: Mutex<VecDeque<End>>,
+    waiting: Mutex<VecDeque<(End, IpAddr)>>,
     arrived: Notify,
 }
 
@@ -163,6 +171,11 @@ impl Network {
 
     /// Accepts the next connection.
     pub async fn accept(&self, at: HostId, port: Port) -> End {
+        self.accept_with_address(at, port).await.0
+    }
+
+    /// As [`Self::accept`], with the IP address of the peer.
+    pub async fn accept_with_address(&self, at: HostId, port: Port) -> (End, IpAddr) {
         let Some(listener) = self.0.state.lock().listeners.get(&(at, port)).cloned() else {
             return std::future::pending().await;
         };
@@ -177,6 +190,11 @@ impl Network {
 
     /// Opens a connection. The attempt is refused without a listener, and never ends if no answer comes back.
     pub async fn dial(&self, from: HostId, to: HostId, port: Port) -> io::Result<End> {
+        self.dial_from(Ipv4Addr::LOCALHOST.into(), from, to, port).await
+    }
+
+    /// As [`Self::dial`], from this IP address.
+    pub async fn dial_from(&self, address: IpAddr, from: HostId, to: HostId, port: Port) -> io::Result<End> {
         loop {
             sleep(self.delay(from, to)).await;
             let changed = self.0.changed.notified();
@@ -191,7 +209,7 @@ impl Network {
             };
             let (mine, theirs, wire) = End::pair(self.clone(), from, to);
             self.0.state.lock().wires.push(Arc::downgrade(&wire));
-            listener.waiting.lock().push_back(theirs);
+            listener.waiting.lock().push_back((theirs, address));
             listener.arrived.notify_one();
             return Ok(mine);
         }

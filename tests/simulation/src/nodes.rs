@@ -486,13 +486,13 @@ fn listen(environment: &NodeEnvironment, system: &System) {
     ];
     for (port, profile) in ports {
         let (network, place, cpu) = (environment.network.clone(), environment.place, environment.cpu.clone());
-        let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(profile));
+        let listener = Arc::new(ClientListener::new(ListenerTls::None, true, None).with_profile(profile));
         let system = system.clone();
         network.listen(place, port);
         tokio::task::spawn_local(async move {
             loop {
-                let end = MeteredEnd::new(network.accept(place, port).await, cpu.clone());
-                system.connect(Box::new(end), &listener);
+                let (end, address) = network.accept_with_address(place, port).await;
+                system.connect(Box::new(MeteredEnd::new(end, cpu.clone())), (address, 0).into(), &listener);
             }
         });
     }

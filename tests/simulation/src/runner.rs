@@ -104,6 +104,8 @@ pub struct Script {
     pub short_sessions: bool,
     /// A chat state precedes each direct message.
     pub has_chat_states: bool,
+    /// Further devices at the address of a client repeat a wrong password.
+    pub has_wrong_passwords: bool,
     /// The limits between nodes.
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
@@ -155,6 +157,7 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
         probes: if seed % 5 == 1 { 4 } else { 0 },
         platform: seed % 11 == 10,
         has_chat_states: seed % 3 == 1,
+        has_wrong_passwords: seed % 13 == 7 && seed % 25 != 4,
         ..Script::default()
     };
     if seed % 8 == 5 {
@@ -370,6 +373,9 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
         platform = Some(started.with_tasks(script.tasks));
     }
     crate::probes::start(&scene, &oracle, script.probes, &mut rng).await;
+    if script.has_wrong_passwords {
+        crate::wrong_passwords::start(&scene, rng.below(nodes.count()), &mut rng).await;
+    }
     if script.attacks_time {
         crate::changes::start(&scene, &oracle, &mut rng).await;
     }

@@ -22,7 +22,7 @@ use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
 use crate::other_sites::SiteConnection;
-use crate::overload::rate_limits::LoginSource;
+use crate::overload::failed_logins::LoginSource;
 use crate::requests::{Request, SiteSenders};
 
 /// The time in which the visited site must send its first frame.

@@ -44,6 +44,10 @@ impl Socket {
             RelayEffect::TakenOver => {
                 crate::runtime::metrics::muster_site_relayed_streams_total().increment(1);
                 self.admission.release_permit();
+                // The home has accepted the login, and paces the further input.
+                if let Some(mut permit) = self.admission.login.take() {
+                    permit.note_login();
+                }
                 if let Some(login) = &self.login {
                     ctx.cancel_future(login.timer);
                 }

@@ -1,13 +1,17 @@
 //! The permit of an admitted connection. It expires when its login makes no progress, so a silent peer or a dead owner blocks nobody.
-//! Such a login continues, and its time still counts. It takes its permit back while the server works on a later request.
+//! Such a login continues, and its time still counts. Only a peer that has logged in gets its permit back without a turn, while the
+//! server works on a later request. One session of an account can have a permit.
+//!
 //! TLS continues only with a new permit. Otherwise an attacker could collect silent connections, and start all their handshakes at once.
+//! For the same reason, a turn covers only [`TURN_BYTES`] of input before the session.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use muster_cluster::clock;
+use jid::BareJid;
+use muster_cluster::{clock, hash64};
 use tokio::sync::oneshot;
 
 use super::window::CLUSTER_DELAY_MAX;
@@ -29,6 +33,10 @@ const ANSWERS_MAX: u32 = 200;
 const SESSION_TIME_MAX: Duration = Duration::from_secs(20);
 /// The batches of stanzas that a new session may send without credit of the pacer.
 const BATCHES_MAX: u8 = 32;
+/// The input before a session that one turn covers. A login needs about half of it.
+const TURN_BYTES: usize = 4 * 1024;
+/// A shorter read counts as this number of bytes.
+const READ_BYTES_MIN: usize = 128;
 
 /// Lets a login proceed. Dropping it admits the next connection.
 pub struct LoginPermit {
@@ -47,6 +55,11 @@ pub struct LoginPermit {
     /// When the client got a new session.
     session_since: Option<Duration>,
     batches: u8,
+    /// The rest of [`TURN_BYTES`].
+    bytes_left: usize,
+    /// The turns that no login has justified yet.
+    turns: u64,
+    has_logged_in: bool,
 }
 
 impl LoginPermit {
@@ -61,6 +74,9 @@ impl LoginPermit {
             peer_time: Default::default(),
             session_since: None,
             batches: 0,
+            bytes_left: TURN_BYTES,
+            turns: 1,
+            has_logged_in: false,
         };
         permit.record(now, false);
         permit
@@ -79,10 +95,54 @@ impl LoginPermit {
         }
     }
 
+    /// The peer has proved that it has an account. Its address gets its tokens back.
+    pub(crate) fn note_login(&mut self) {
+        self.has_logged_in = true;
+        let turns = std::mem::take(&mut self.turns);
+        self.entry.queue.update(clock::now(), |state| state.peers.count_login(self.entry.path, turns));
+    }
+
     /// The client has a new session, and its first requests follow.
-    pub(crate) fn begin_session(&mut self) {
+    /// Returns `false` if another session of the account has a permit. The caller then drops this one.
+    pub(crate) fn begin_session(&mut self, account: &BareJid) -> bool {
         self.end_request();
         self.session_since = Some(clock::now());
+
+        let account = hash64(account.as_str().as_bytes());
+        let is_first = self.entry.queue.state.lock().accounts.insert(account);
+        if is_first {
+            self.entry.account = Some(account);
+        }
+        is_first
+    }
+
+    /// The permit of an HTTP connection continues for an XMPP stream, which needs a token of its address.
+    /// Returns `false` if the address has none. The stream then takes a turn of its own.
+    pub(crate) fn take_token(&mut self) -> bool {
+        let path = self.entry.path.with_rate_limit(true);
+        let now = clock::now();
+        let peers = &mut self.entry.queue.state.lock().peers;
+        if !peers.has_token(path, now) {
+            return false;
+        }
+
+        peers.take_token(path, now);
+        self.entry.path = path;
+        true
+    }
+
+    /// The number of bytes that the peer may still send before its session. Waits for a new turn if none are left.
+    pub(crate) fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<usize> {
+        if self.bytes_left == 0 {
+            self.enter_again();
+            ready!(self.poll_turn(cx));
+        }
+        Poll::Ready(self.bytes_left)
+    }
+
+    /// Counts a read before the session.
+    pub(crate) fn count_input(&mut self, bytes: usize) {
+        self.bytes_left = self.bytes_left.saturating_sub(bytes.max(READ_BYTES_MIN));
     }
 
     /// Counts a further batch of a read. Returns whether the permit covers it.
@@ -118,8 +178,9 @@ impl LoginPermit {
         };
         let mut state = self.entry.queue.state.lock();
         state.window.charge(now.saturating_sub(began), has_session, now);
-        if state.held.contains_key(&self.entry.number) || awaits_server && expires_at > now {
-            let holder = state.held.entry(self.entry.number).or_default();
+        let returns = self.has_logged_in && self.turn.is_none() && awaits_server && expires_at > now;
+        if returns || state.held.contains_key(&self.entry.number) {
+            let holder = state.hold(self.entry.number, self.entry.path.network());
             (holder.expires_at, holder.has_session) = (expires_at, has_session);
             holder.awaits_server_since = awaits_server.then_some(self.progress_at);
         }
@@ -127,17 +188,28 @@ impl LoginPermit {
 
     /// Waits for a new permit if this one has expired. Returns whether it had expired.
     pub(crate) fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
-        if self.turn.is_none() && !self.entry.queue.state.lock().held.contains_key(&self.entry.number) {
-            let (entry, turn) = self.entry.queue.enter(self.entry.path.with_class(PeerClass::Known));
-            (self.entry, self.turn) = (entry, Some(turn));
+        if !self.entry.queue.state.lock().held.contains_key(&self.entry.number) {
+            self.enter_again();
         }
         let Some(turn) = &mut self.turn else { return Poll::Ready(false) };
         _ = ready!(Pin::new(turn).poll(cx));
         let now = clock::now();
-        (self.turn, self.progress_at) = (None, now);
+        self.turn = None;
+        self.progress_at = now;
+        self.bytes_left = TURN_BYTES;
+        self.turns += 1;
         // The delay of the thread is unknown here, so the share of a busy thread applies.
         self.entry.queue.update(now, |state| state.window.adapt(CLUSTER_DELAY_MAX, state.in_use(), now));
         Poll::Ready(true)
+    }
+
+    /// Gives up the permit and enters the queue, unless the login waits there already.
+    fn enter_again(&mut self) {
+        if self.turn.is_none() {
+            let (entry, turn) = self.entry.queue.enter(self.entry.path.with_class(PeerClass::Known));
+            self.entry = entry;
+            self.turn = Some(turn);
+        }
     }
 
     /// Runs a TLS handshake, and counts its time. The caller limits that time, which includes the waits for new permits.
@@ -155,14 +227,13 @@ impl LoginPermit {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{AdmissionQueue, PeerClass};
+    use super::super::tests::{USER, admitted, juliet, queue};
     use super::*;
 
     #[actix::test]
     async fn a_session_cannot_keep_its_permit_or_its_free_batches() {
-        let (queue, address) = (AdmissionQueue::new(&[]), [192, 0, 2, 1].into());
-        let mut permit = queue.acquire(PeerClass::Client, address, std::future::pending()).await.unwrap();
-        permit.begin_session();
+        let mut permit = admitted(&queue(), USER).await;
+        assert!(permit.begin_session(&juliet()));
         permit.begin_request();
         permit.record(clock::now(), false);
         assert_eq!((0..1_000).filter(|_| permit.covers_batch()).count(), usize::from(BATCHES_MAX));

@@ -5,7 +5,7 @@
 //! One address can stand for many clients. Its connections keep their order until they wait long, and then the newest goes first.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use super::PeerClass;
@@ -14,6 +14,10 @@ use super::PeerClass;
 const ORDERED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Class, network and address.
 const LEVELS: usize = 3;
+/// Marks the number of an IPv6 network.
+const IPV6: u64 = 1 << 48;
+/// Marks the number of a class for the connections to which the rate limit of their address applies.
+const RATE_LIMITED: u64 = 1;
 
 /// The class, the network and the address of a connection. A network has 24 bits in IPv4 and 48 in IPv6, where an address has 64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +29,7 @@ impl Path {
             IpAddr::V4(address) => Self([0, u64::from(address.to_bits() >> 8), address.to_bits().into()]),
             IpAddr::V6(address) => {
                 let bits = (address.to_bits() >> 64) as u64;
-                Self([0, bits >> 16 | 1 << 48, bits])
+                Self([0, bits >> 16 | IPV6, bits])
             }
         };
         path.with_class(class)
@@ -33,7 +37,7 @@ impl Path {
 
     /// The same address in another class.
     pub(super) fn with_class(mut self, class: PeerClass) -> Self {
-        self.0[0] = match class {
+        let number = match class {
             PeerClass::Client => 0,
             PeerClass::Web => 1,
             PeerClass::Administrator => 2,
@@ -42,7 +46,32 @@ impl Path {
             PeerClass::Known => 5,
             PeerClass::Relayed(site) => 6 + u64::from(site.0),
         };
+        self.0[0] = number << 1 | self.0[0] & RATE_LIMITED;
         self
+    }
+
+    /// The same path, with or without the rate limit of its address.
+    pub(super) fn with_rate_limit(mut self, is_rate_limited: bool) -> Self {
+        self.0[0] = self.0[0] & !RATE_LIMITED | u64::from(is_rate_limited);
+        self
+    }
+
+    pub(super) fn is_rate_limited(self) -> bool {
+        self.0[0] & RATE_LIMITED != 0
+    }
+
+    pub(super) fn network(self) -> u64 {
+        self.0[1]
+    }
+
+    /// The address. That of IPv6 ends with 64 zero bits.
+    pub(super) fn address(self) -> IpAddr {
+        let Self([_, network, address]) = self;
+        if network & IPV6 == 0 {
+            Ipv4Addr::from_bits(address as u32).into()
+        } else {
+            Ipv6Addr::from_bits(u128::from(address) << 64).into()
+        }
     }
 
     /// The path with `value` from this level on.
@@ -53,17 +82,26 @@ impl Path {
 }
 
 /// The numbers of the network and of the address by which a peer takes its turns.
-pub(in crate::overload) fn network_and_address(address: IpAddr) -> (u64, u64) {
+pub(crate) fn network_and_address(address: IpAddr) -> (u64, u64) {
     let Path([_, network, address]) = Path::new(PeerClass::Client, address);
     (network, address)
+}
+
+/// Decides which networks and addresses must skip their turns.
+pub(super) trait Eligibility {
+    /// Whether a connection of this network can be admitted now.
+    fn admits_network(&self, network: u64) -> bool;
+
+    /// The same for the address of a path.
+    fn admits_address(&self, path: Path) -> bool;
 }
 
 /// The waiting connections.
 pub(super) struct Turns<T> {
     /// The items by path and number.
     items: BTreeMap<(Path, u64), T>,
-    /// The arrivals by number.
-    arrivals: BTreeMap<u64, Duration>,
+    /// The arrivals by number, each with its network.
+    arrivals: BTreeMap<u64, (Duration, u64)>,
     /// For each level and each parent that has items: the child that had the last turn.
     last_turns: BTreeMap<(usize, Path), u64>,
 }
@@ -83,33 +121,50 @@ impl<T> Turns<T> {
         self.items.is_empty()
     }
 
-    /// The earliest arrival.
-    pub(super) fn oldest(&self) -> Option<Duration> {
-        self.arrivals.values().next().copied()
+    /// The earliest arrival from the selected networks.
+    pub(super) fn oldest(&self, is_selected: impl Fn(u64) -> bool) -> Option<Duration> {
+        self.arrivals.values().find(|(_, network)| is_selected(*network)).map(|(since, _)| *since)
     }
 
     /// Adds an item. Its number must exceed all earlier ones.
     pub(super) fn push(&mut self, path: Path, number: u64, now: Duration, item: T) {
         self.items.insert((path, number), item);
-        self.arrivals.insert(number, now);
+        self.arrivals.insert(number, (now, path.network()));
     }
 
-    /// Removes the item that has its turn. Returns it with its number.
-    pub(super) fn pop(&mut self, now: Duration) -> Option<(u64, T)> {
-        let mut path = Path([0; LEVELS]);
+    /// Removes the item that has its turn. Returns it with its path and its number.
+    pub(super) fn pop(&mut self, eligibility: &impl Eligibility, now: Duration) -> Option<(Path, u64, T)> {
+        let path = self.next_path(Path([0; LEVELS]), 0, eligibility)?;
         for level in 0..LEVELS {
-            let parent = (level, path.filled(level, 0));
-            let next = self.last_turns.get(&parent).and_then(|last| last.checked_add(1));
-            let next = next.and_then(|next| self.first_child(path, level, next));
-            path.0[level] = next.or_else(|| self.first_child(path, level, 0))?;
-            self.last_turns.insert(parent, path.0[level]);
+            self.last_turns.insert((level, path.filled(level, 0)), path.0[level]);
         }
+
         let mut own = self.items.range((path, 0)..=(path, u64::MAX));
         let (oldest, _) = own.next()?;
-        let since = self.arrivals.get(&oldest.1)?;
+        let (since, _) = self.arrivals.get(&oldest.1)?;
         let newest = own.next_back().filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
         let (_, number) = *newest.map_or(oldest, |(key, _)| key);
-        Some((number, self.remove(path, number)?))
+        Some((path, number, self.remove(path, number)?))
+    }
+
+    /// The eligible path that has the next turn, among those that share the levels of `parent` above `level`.
+    fn next_path(&self, parent: Path, level: usize, eligibility: &impl Eligibility) -> Option<Path> {
+        let children_from = |least| {
+            let first = self.first_child(parent, level, least);
+            std::iter::successors(first, |child| self.first_child(parent, level, child.checked_add(1)?))
+        };
+        let last = self.last_turns.get(&(level, parent.filled(level, 0)));
+        let next = last.map_or(0, |last| last.wrapping_add(1));
+        let mut in_turn = children_from(next).chain(children_from(0).take_while(|child| *child < next));
+
+        in_turn.find_map(|child| {
+            let path = parent.filled(level, child);
+            match level {
+                1 if !eligibility.admits_network(child) => None,
+                0 | 1 => self.next_path(path, level + 1, eligibility),
+                _ => eligibility.admits_address(path).then_some(path),
+            }
+        })
     }
 
     pub(super) fn remove(&mut self, path: Path, number: u64) -> Option<T> {
@@ -137,13 +192,25 @@ impl<T> Turns<T> {
 mod tests {
     use super::*;
 
+    struct All;
+
+    impl Eligibility for All {
+        fn admits_network(&self, _: u64) -> bool {
+            true
+        }
+
+        fn admits_address(&self, _: Path) -> bool {
+            true
+        }
+    }
+
     /// The order in which these connections leave the queue, by their index.
     fn order(connections: &[(PeerClass, &str)], now: Duration) -> Vec<u64> {
         let mut turns = Turns::default();
         for (number, (class, address)) in (0..).zip(connections) {
             turns.push(Path::new(*class, address.parse().unwrap()), number, Duration::ZERO, ());
         }
-        let order = std::iter::from_fn(|| turns.pop(now)).map(|(number, ())| number).collect();
+        let order = std::iter::from_fn(|| turns.pop(&All, now)).map(|(_, number, ())| number).collect();
         assert!(turns.last_turns.is_empty());
         order
     }

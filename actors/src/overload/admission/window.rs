@@ -176,8 +176,9 @@ impl Window {
 
     /// Connections wait. Adds a permit if the admitted ones neither end, nor wait for the server, nor use their share.
     pub(super) fn note_waiting(&mut self, held: Held, now: Duration) {
-        // A session can choose a request that takes long. Such sessions must not stop the logins at an idle node.
-        let awaiting = held.awaiting_server.saturating_sub(if self.is_idle { held.sessions } else { 0 });
+        // A session can choose a request that takes long. Such sessions must not stop the logins while online users do not wait.
+        let awaiting =
+            held.awaiting_server.saturating_sub(if self.do_users_wait { 0 } else { held.sessions });
         let await_clients = 2 * awaiting <= held.all;
         let stands_still = now >= self.adapted_at + STANDSTILL && !self.is_paused(now);
         if stands_still && await_clients && self.usage(now).share() < SHARE_MIN {
@@ -323,10 +324,12 @@ mod tests {
     }
 
     #[test]
-    fn idle_holders_and_an_idle_node_cause_further_permits() {
-        for (utilization, awaiting, permits) in [(0.9, 0, 6), (0.9, 100, 1), (0.1, 100, 6)] {
+    fn idle_holders_cause_further_permits_and_so_do_sessions_while_no_user_waits() {
+        for (delay, awaiting, permits) in [(1_000, 0, 6), (1_000, 100, 1), (0, 100, 6)] {
             let mut window = Window::new(1);
-            window.set_load(utilization, Duration::ZERO, Held::default());
+            window.set_load(0.9, MILLISECOND * delay, Held::default());
+            // This excludes the growth by `GROWTH_STARVED`.
+            window.raised_at = Duration::from_secs(3_600);
             (0..100).for_each(|_| window.note_slow_answer(Held::default()));
             (1..=20).for_each(|step| window.note_waiting(full(&window, awaiting), STANDSTILL * step / 4));
             assert_eq!(window.permits(), permits);

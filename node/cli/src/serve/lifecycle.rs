@@ -202,15 +202,15 @@ async fn handle_commands(
         shared.admin.credentials.get().inspect(|credentials| credentials.maintain());
         secrets::reload(config, &system.options());
     };
-    let mut modified = tls::changed_at(config);
+    let mut loaded_files = tls::file_states(config);
     let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
     loop {
         tokio::select! {
             _ = reload_timer.tick() => {
                 maintain_credentials();
-                let now = tls::changed_at(config);
-                if now != modified {
-                    modified = now;
+                let files = tls::file_states(config);
+                if files != loaded_files {
+                    loaded_files = files;
                     reload_certificates(config, listeners, certificates, system);
                 }
             }
@@ -354,16 +354,16 @@ impl listen::AdmissionPolicy for Acceptor {
         self.listener.is_open.store(is_open, Ordering::Release);
     }
 
-    fn is_full(&self, waiting: usize) -> bool {
-        self.system.free_connections(self.connections_max) <= waiting
+    fn is_full(&self) -> bool {
+        self.system.free_connections(self.connections_max) == 0
     }
 
     fn is_proxy(&self, peer: SocketAddr) -> bool {
         self.settings.is_proxy(peer.ip())
     }
 
-    fn admit(&self, peer: SocketAddr, waiting: usize) -> Option<(Admission, Duration)> {
-        let free = self.system.free_connections(self.connections_max).saturating_sub(waiting);
+    fn admit(&self, peer: SocketAddr) -> Option<Admission> {
+        let free = self.system.free_connections(self.connections_max);
         self.system.admit(peer, &self.listener, free)
     }
 

@@ -186,9 +186,8 @@ fn open(
     backend: &dyn Backend,
     permit: Option<Box<LoginPermit>>,
 ) -> Result<Entry, &'static str> {
-    // The delay of the connection rate limit is not applied here. The login is delayed instead.
     let admitted = listener.admit_stream(backend, request.peer_addr());
-    let (system, mut admission, _) =
+    let (system, mut admission) =
         admitted.map_err(|it| if it == TOO_MANY { "policy-violation" } else { NOT_SERVING })?;
     admission.login = permit;
     let mut id = [0; 16];

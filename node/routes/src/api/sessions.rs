@@ -208,15 +208,15 @@ pub(crate) async fn authenticate(
     require_active(&system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
     let source = muster_actors::LoginSource::new(peer, site);
-    let wait = system.login_attempt(source, Some(account)).ok_or_else(|| {
+    let secret = muster_actors::Secret::Password(account.clone());
+    let mut counted = system.login_attempt(source, &secret).await.ok_or_else(|| {
         record(RATE_LIMITED, false);
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
-    tokio::time::sleep(wait).await;
     let checked = system.accounts().log_in(account, password, system.iterations()).await;
     if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason, .. }) = &checked {
         record(reason, false);
-        system.login_undecided(source, Some(account));
+        counted.is_failure = false;
         let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
@@ -227,6 +227,7 @@ pub(crate) async fn authenticate(
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         wrong_credentials()
     })?;
+    counted.is_failure = false;
     system.login_succeeded(source, account);
     Ok(credentials)
 }

@@ -120,8 +120,8 @@ impl AdmissionPolicy for SitePolicy {
         self.0.site().links.serves_sites()
     }
 
-    fn admit(&self, peer: SocketAddr, _waiting: usize) -> Option<(IpAddr, Duration)> {
-        Some((peer.ip(), Duration::ZERO))
+    fn admit(&self, peer: SocketAddr) -> Option<IpAddr> {
+        Some(peer.ip())
     }
 
     /// Links get the shortest keep-alive time.

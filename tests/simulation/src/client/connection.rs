@@ -1,12 +1,13 @@
 //! A client's connection, and the steps of a login.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::network::{HostId, Network, OUTSIDE, Port};
+use crate::network::{HostId, Network, OUTSIDE, Port, SHARED_ADDRESSES};
 use crate::parser::{Element, Parser};
 use crate::pipe::End;
 
@@ -16,6 +17,11 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 pub const PASSWORD: &str = "wherefore";
 /// The one domain.
 pub const DOMAIN: &str = "verona.lit";
+
+/// The IP address from which a user usually connects.
+pub fn address_of(user: &str) -> IpAddr {
+    SHARED_ADDRESSES[user.bytes().map(usize::from).sum::<usize>() % SHARED_ADDRESSES.len()]
+}
 
 /// The reason why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +52,17 @@ impl Connection {
 
     /// Connects to a port of a node.
     pub async fn dial(network: &Network, to: HostId, port: Port) -> Result<Self, DisconnectReason> {
-        let dialled = timeout(ANSWER_TIME_MAX, network.dial(OUTSIDE, to, port)).await;
+        Self::dial_from(SHARED_ADDRESSES[0], network, to, port).await
+    }
+
+    /// As [`Self::dial`], from this IP address.
+    pub async fn dial_from(
+        address: IpAddr,
+        network: &Network,
+        to: HostId,
+        port: Port,
+    ) -> Result<Self, DisconnectReason> {
+        let dialled = timeout(ANSWER_TIME_MAX, network.dial_from(address, OUTSIDE, to, port)).await;
         dialled
             .map_err(|_| DisconnectReason::because("it does not answer"))?
             .map(Self::new)
@@ -60,9 +76,20 @@ impl Connection {
 
     /// Connects to a node and logs in. Returns after the stream features that follow the login.
     pub async fn open(network: &Network, to: HostId, user: &str) -> Result<Self, DisconnectReason> {
-        let mut connection = Self::dial(network, to, Port::Clients).await?;
+        Self::open_from(address_of(user), network, to, user, PASSWORD).await
+    }
+
+    /// As [`Self::open`], from this IP address and with this password.
+    pub async fn open_from(
+        address: IpAddr,
+        network: &Network,
+        to: HostId,
+        user: &str,
+        password: &str,
+    ) -> Result<Self, DisconnectReason> {
+        let mut connection = Self::dial_from(address, network, to, Port::Clients).await?;
         connection.header().await?;
-        let plain = STANDARD.encode(format!("\0{user}\0{PASSWORD}"));
+        let plain = STANDARD.encode(format!("\0{user}\0{password}"));
         let auth = format!("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>");
         connection.send(&auth).await?;
         connection.expect("success").await?;

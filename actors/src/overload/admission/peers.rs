@@ -1,0 +1,155 @@
+//! The use of the admission queue by each network and each address. Times are arguments.
+//!
+//! - A network holds at most two thirds of the permits, so its connections cannot keep other networks waiting.
+//! - Each turn takes a token of its address, and a login gives it back. So the rate limit slows only peers that do not log in.
+//!   A connection that leaves before its turn has taken nothing.
+//! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no sign that the node lacks capacity.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_cluster::map::HashMap;
+use muster_proto::token_bucket::{Rate, TokenBucket};
+
+use super::turns::{Eligibility, Path};
+use crate::overload::address_limits::{AddressLimit, AddressLimits};
+
+/// An address can use the tokens of this time at once.
+const BURST_SECONDS: u64 = 2;
+/// The interval at which the counts of turns and logins are halved.
+const HALF_LIFE: Duration = Duration::from_secs(10);
+
+/// The counters.
+pub(super) struct Peers {
+    limits: Arc<AddressLimits>,
+    networks: HashMap<u64, Network>,
+    /// A full bucket needs no entry.
+    tokens: HashMap<IpAddr, TokenBucket>,
+    halved_at: Duration,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Network {
+    /// Its connections in the queue.
+    pub(super) waiting: usize,
+    /// Its permits.
+    pub(super) held: usize,
+    /// Its recent turns.
+    turns: u64,
+    /// Those among them that have led to a login.
+    logins: u64,
+}
+
+/// The peers at one moment.
+pub(super) struct PeersAt<'a> {
+    pub(super) peers: &'a Peers,
+    /// The size of the window.
+    pub(super) permits: usize,
+    pub(super) now: Duration,
+}
+
+impl Network {
+    fn has_strangers(&self) -> bool {
+        self.turns > 2 * self.logins + 1
+    }
+}
+
+impl Peers {
+    pub(super) fn new(limits: Arc<AddressLimits>) -> Self {
+        Self { limits, networks: HashMap::default(), tokens: HashMap::default(), halved_at: Duration::ZERO }
+    }
+
+    pub(super) fn network_mut(&mut self, network: u64) -> &mut Network {
+        self.networks.entry(network).or_default()
+    }
+
+    /// Whether this network holds less than its share of a window of this size.
+    pub(super) fn is_below_share(&self, network: u64, permits: usize) -> bool {
+        self.networks.get(&network).map_or(0, |it| it.held) < (2 * permits).div_ceil(3)
+    }
+
+    /// Whether the address of this path has a token, or needs none.
+    pub(super) fn has_token(&self, path: Path, now: Duration) -> bool {
+        let address = path.address();
+        let Some(bucket) = self.tokens.get(&address).filter(|_| path.is_rate_limited()) else { return true };
+
+        let has_token = bucket.wait_time(1, &self.rate(address), now).is_zero();
+        if !has_token {
+            self.limits.note_reached(AddressLimit::ConnectionsPerAddressPerSecondMax, address, None, now);
+        }
+        has_token
+    }
+
+    /// Takes a token of the address of this path, if it needs one.
+    pub(super) fn take_token(&mut self, path: Path, now: Duration) {
+        if path.is_rate_limited() {
+            let rate = self.rate(path.address());
+            self.tokens.entry(path.address()).or_default().charge(1, &rate, now);
+        }
+    }
+
+    /// A connection of this path has got its turn.
+    pub(super) fn count_turn(&mut self, path: Path, now: Duration) {
+        self.take_token(path, now);
+        self.network_mut(path.network()).turns += 1;
+    }
+
+    /// A connection of this path has logged in after this number of turns.
+    pub(super) fn count_login(&mut self, path: Path, turns: u64) {
+        self.network_mut(path.network()).logins += turns;
+
+        let rate = self.rate(path.address());
+        if let Some(bucket) = self.tokens.get_mut(&path.address()).filter(|_| path.is_rate_limited()) {
+            bucket.refund(turns, &rate);
+        }
+    }
+
+    /// Whether fewer than half of the recent turns of this network have led to a login.
+    pub(super) fn has_strangers(&self, network: u64) -> bool {
+        self.networks.get(&network).is_some_and(Network::has_strangers)
+    }
+
+    /// The number of waiting connections in the networks of strangers.
+    pub(super) fn waiting_strangers(&self) -> usize {
+        self.networks.values().filter(|it| it.has_strangers()).map(|it| it.waiting).sum()
+    }
+
+    /// Fills the bucket of an address.
+    pub(super) fn release(&mut self, address: IpAddr) {
+        self.tokens.remove(&address);
+    }
+
+    /// Lets old turns count less, and removes the entries that say nothing. Called periodically.
+    pub(super) fn age(&mut self, now: Duration) {
+        if now < self.halved_at + HALF_LIFE {
+            return;
+        }
+
+        self.halved_at = now;
+        self.tokens.retain(|_, bucket| !bucket.is_full(now));
+        self.networks.retain(|_, network| {
+            // A network of strangers that gets few turns must not become a network of users by waiting.
+            if network.waiting == 0 || network.logins > 0 {
+                network.turns /= 2;
+                network.logins /= 2;
+            }
+            *network != Network::default()
+        });
+    }
+
+    fn rate(&self, address: IpAddr) -> Rate {
+        let per_second = self.limits.value(AddressLimit::ConnectionsPerAddressPerSecondMax, address);
+        Rate { tokens: per_second.saturating_mul(BURST_SECONDS), period: Duration::from_secs(BURST_SECONDS) }
+    }
+}
+
+impl Eligibility for PeersAt<'_> {
+    fn admits_network(&self, network: u64) -> bool {
+        self.peers.is_below_share(network, self.permits)
+    }
+
+    fn admits_address(&self, path: Path) -> bool {
+        self.peers.has_token(path, self.now)
+    }
+}

@@ -1,0 +1,128 @@
+//! Applies the [limits for failed logins](crate::overload::failed_logins), with the familiar addresses that the store has.
+//!
+//! A login reads the store only if a limit blocks it. A background task stores the addresses of successful logins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jid::BareJid;
+use muster_proto::accounts::familiar_addresses::{self, FAMILIAR_ADDRESSES};
+use muster_proto::store::StoreError;
+use tokio::time::{Instant, sleep};
+
+use crate::context::NodeContext;
+use crate::overload::address_limits::AddressLimit;
+use crate::overload::failed_logins::{Attempt, Blocked, LoginSource, Secret};
+use crate::overload::planned::pause_after;
+use crate::runtime::clock::now;
+use crate::runtime::metrics::muster_logins_throttled_total;
+
+// queue: Logins at a limit for failed logins | {DELAY_MAX} for a token; {UNDECIDED_TIME_MAX} for running attempts | none | every {RETRY_PAUSE} | The login gets `temporary-auth-failure`.
+
+/// The longest wait for a token of the address.
+const DELAY_MAX: Duration = Duration::from_secs(8);
+/// The longest wait for the results of running attempts.
+const UNDECIDED_TIME_MAX: Duration = Duration::from_secs(30);
+/// The shortest pause of an attempt that waits.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The number of addresses that are stored at once.
+const STORED_AT_ONCE: usize = 64;
+/// The pause after the store has failed.
+const STORE_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Too many attempts have failed, so the secret must not be tested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooManyFailures;
+
+/// Waits until a secret may be tested. A caller that gives up leaves no trace in the counters.
+///
+/// # Errors
+/// Too many attempts have failed.
+pub(crate) async fn attempt(
+    context: &NodeContext,
+    source: LoginSource,
+    secret: &Secret,
+) -> Result<Attempt, TooManyFailures> {
+    let logins = &context.overload.failed_logins;
+    let began = Instant::now();
+    let mut may_be_familiar = true;
+
+    loop {
+        let blocked = match logins.try_attempt(source, secret) {
+            Ok(attempt) => return Ok(attempt),
+            Err(blocked) => blocked,
+        };
+
+        // The limit of one account at one address applies to familiar addresses too.
+        let spares_familiar = blocked != Blocked::Refused(AddressLimit::FailuresPerAccountMax);
+        if let Secret::Password(account) = secret
+            && spares_familiar
+            && std::mem::take(&mut may_be_familiar)
+            && !logins.is_familiar(source, account)
+        {
+            if is_stored(context, source, account).await {
+                logins.add_familiar(source, account);
+            }
+            continue;
+        }
+
+        logins.note_blocked(source, secret, blocked);
+        match blocked {
+            Blocked::Undecided if began.elapsed() < UNDECIDED_TIME_MAX => sleep(RETRY_PAUSE).await,
+            Blocked::Delayed(wait) if began.elapsed() + wait <= DELAY_MAX => {
+                sleep(wait.max(RETRY_PAUSE)).await
+            }
+            _ => {
+                muster_logins_throttled_total().increment(1);
+                return Err(TooManyFailures);
+            }
+        }
+    }
+}
+
+/// Starts the task that stores the addresses of logins. It slows down while users wait.
+pub(crate) fn start(context: &Arc<NodeContext>) {
+    let node = context.clone();
+    context.tasks.serve("familiar-addresses", async move || {
+        loop {
+            let mut logins = node.overload.failed_logins.next_unstored(STORED_AT_ONCE).await;
+            let began = Instant::now();
+
+            loop {
+                let results =
+                    join_all(logins.iter().map(|(source, account)| store(&node, *source, account))).await;
+                let mut results = results.into_iter();
+                logins.retain(|_| matches!(results.next(), Some(Err(StoreError::Unavailable(_)))));
+                if logins.is_empty() {
+                    break;
+                }
+                sleep(STORE_RETRY_PAUSE).await;
+            }
+
+            sleep(pause_after(began.elapsed(), node.overload.users_delay(&*node.storage))).await;
+        }
+    });
+}
+
+fn field(context: &NodeContext, source: LoginSource, account: &BareJid) -> String {
+    familiar_addresses::field(account, source, &context.options.load().sasl_secret.current())
+}
+
+/// Whether the store has a recent login of the account from there. Without the store, the address is unfamiliar.
+async fn is_stored(context: &NodeContext, source: LoginSource, account: &BareJid) -> bool {
+    let stored =
+        FAMILIAR_ADDRESSES.get(account, &field(context, source, account)).read(&*context.storage).await;
+    stored.ok().flatten().is_some_and(|at| familiar_addresses::is_valid(at, now()))
+}
+
+async fn store(context: &NodeContext, source: LoginSource, account: &BareJid) -> Result<(), StoreError> {
+    let stored = FAMILIAR_ADDRESSES.all(account).read(&*context.storage).await?;
+    let writes = familiar_addresses::writes(account, &field(context, source, account), stored, now());
+    if writes.is_empty() {
+        return Ok(());
+    }
+
+    // The account can have been removed, or have moved to another site, since its login.
+    context.providers.write_if_stored(account, writes).await
+}
