@@ -10,6 +10,7 @@ DOMAIN    ?= localhost
 DIR       ?= var/up
 PORT      ?= 5222
 PLAINTEXT ?=
+NO_RATE_LIMITS ?=
 DETACH    ?=
 COMPONENTS ?=
 PEERS     ?=
@@ -50,7 +51,7 @@ help:
 	@printf '\nOther targets:\n'
 	@$(DESCRIBE) | grep -v -e '^  long-' $(foreach target,$(COMMON_TARGETS),-e '^  $(target) ')
 	@echo
-	@echo "Variables of up: NODES=$(NODES) SITES=$(SITES) STORE=sqlite|redis|postgres DIRECTORY=ldap DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 DETACH=1 \
+	@echo "Variables of up: NODES=$(NODES) SITES=$(SITES) STORE=sqlite|redis|postgres DIRECTORY=ldap DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 NO_RATE_LIMITS=1 DETACH=1 \
 	  COMPONENTS=\"gateway bot\" PEERS=other.example=127.0.0.1:6229"
 
 .PHONY: needs
@@ -90,7 +91,7 @@ demo: needs web
 .PHONY: up
 up: demo $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
 	@exec $(QUICK) up --sites $(SITES) --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
-	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(DETACH)),--detach) \
+	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(NO_RATE_LIMITS)),--no-rate-limits) $(if $(filter-out 0,$(DETACH)),--detach) \
 	  $(if $(COMPONENTS),--components "$(COMPONENTS)") $(if $(PEERS),--peers "$(PEERS)")
 
 .PHONY: down

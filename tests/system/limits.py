@@ -294,7 +294,7 @@ def muster(*arguments, **variables):
 
 
 def start(**variables):
-    muster('up', '--nodes', NODES, '--dir', DIRECTORY, '--port', PORT, '--plaintext', '--detach', **variables)
+    muster('up', '--nodes', NODES, '--dir', DIRECTORY, '--port', PORT, '--plaintext', '--no-rate-limits', '--detach', **variables)
 
 
 def main():

@@ -99,7 +99,7 @@ def check_growth(samples):
 
 def start_cluster(store):
     Path('settings.toml').write_text('archive.messages_max = 500')
-    run(Node.program, 'up', '--prepare', '--plaintext', '--dir', '.', '--domain', DOMAIN, '--port', PORT, '--settings', 'settings.toml')
+    run(Node.program, 'up', '--prepare', '--plaintext', '--no-rate-limits', '--dir', '.', '--domain', DOMAIN, '--port', PORT, '--settings', 'settings.toml')
     for file in Path().glob('node-*/muster.toml'):
         file.write_text(file.read_text().replace('path = "../muster.db"', store.storage))
     nodes = [start(number) for number in range(NODES)]

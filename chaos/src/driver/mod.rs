@@ -18,7 +18,7 @@ use habits::Habits;
 use session::{Session, SessionState};
 
 use crate::history::{Kind, Message, Placement, SharedHistory};
-use crate::traffic::Traffic;
+use crate::traffic::{Traffic, WRONG_PASSWORDS};
 use crate::trial::Plan;
 use muster_testbed::body::StampReader;
 use muster_testbed::client::{ClientId, Clients, Load};
@@ -75,6 +75,8 @@ pub struct TrafficDriver {
     targets: Vec<Range<usize>>,
     /// Whether a fault needs all clients to be silent.
     is_paused: bool,
+    /// Whether devices with a wrong password share an address with the clients.
+    has_wrong_passwords: bool,
 }
 
 impl TrafficDriver {
@@ -104,6 +106,7 @@ impl TrafficDriver {
             owner,
             phase: Phase::LoggingIn,
             is_paused: false,
+            has_wrong_passwords: plan.loads.iter().any(|load| load == WRONG_PASSWORDS),
         }
     }
 

@@ -6,6 +6,9 @@ use serde::Serialize;
 
 use super::{Hold, Movable};
 
+/// After a fault, nodes may need this time to reconnect to the store or to a directory.
+const RECONNECT_TIME_MAX: Duration = Duration::from_secs(10);
+
 /// A fault, from its beginning until the cluster is complete again.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Incident {
@@ -31,6 +34,13 @@ pub struct Incident {
     pub has_overflow: bool,
     /// The periods in which links were cut or a site was dead, and nothing else was broken.
     pub holds: Vec<Hold>,
+}
+
+impl Incident {
+    /// Whether this fault can be the cause of a temporary failure of a login that began at `since`.
+    pub(crate) fn may_refuse_login(&self, since: Duration) -> bool {
+        self.fault != "calm" && self.whole.is_none_or(|whole| since < whole + RECONNECT_TIME_MAX)
+    }
 }
 
 /// A moment of a fault.

@@ -8,6 +8,7 @@ mod counts;
 mod directory;
 mod duplicates;
 mod federation;
+mod logins;
 mod memory;
 mod occupants;
 mod order;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 pub(crate) use directory::DIRECTORY_LOGINS;
 pub(crate) use duplicates::NOTHING_TWICE;
+pub(crate) use logins::NO_LOCKOUT;
 pub use overload::ALL as OF_OVERLOAD;
 pub(crate) use overload::{OVERLOAD_ENDS, SERVICE_CONTINUES};
 pub use platform::ALL as OF_PLATFORM;
@@ -90,6 +92,7 @@ pub const ALL: &[Invariant] = &[
     pushes::ONE,
     tokens::HOLD,
     directory::LOGINS,
+    logins::ACCEPTED,
     memory::BOUNDED,
     service::SERVED,
     abuse_isolation::UNHARMED,

@@ -15,6 +15,7 @@ mod rooms;
 mod scripts;
 mod sleepers;
 mod tokens;
+mod wrong_passwords;
 
 use std::time::Duration;
 
@@ -116,8 +117,11 @@ pub const OF_OVERLOAD: [&str; 3] = ["talkers", "idle", "rooms"];
 /// The kind that also changes the settings of the cluster.
 pub const PLATFORM: &str = "platform";
 
+/// The kind that uses up the limits for failed logins.
+pub const WRONG_PASSWORDS: &str = "wrong-passwords";
+
 /// All kinds.
-pub const ALL: [Kind; 19] = [
+pub const ALL: [Kind; 20] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -172,6 +176,12 @@ pub const ALL: [Kind; 19] = [
         name: "scripts",
         description: "clients that send one message and close their stream; not with sites",
         make: scripts::make,
+        by_name: false,
+    },
+    Kind {
+        name: WRONG_PASSWORDS,
+        description: "devices that repeat a wrong password, from the address of a third of the clients",
+        make: wrong_passwords::make,
         by_name: false,
     },
     Kind {

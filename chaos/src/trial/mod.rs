@@ -201,6 +201,7 @@ fn start(
         peer: None,
         site: None,
         is_measured: plan.overload.is_some(),
+        is_rate_limited: true,
     };
     let numbers: Vec<_> = (0..population.placements.len()).collect();
     match (plan.sites, plan.federated) {
@@ -210,7 +211,7 @@ fn start(
     }
 }
 
-/// The clients of a run. With overload they use TLS, and each has its own address.
+/// The clients of a run. They share a few addresses. With overload they use TLS.
 fn engine_of(
     plan: &Plan,
     testbeds: &[Testbed],
@@ -218,14 +219,13 @@ fn engine_of(
     population: &Population,
 ) -> anyhow::Result<Engine> {
     let nodes = testbeds.iter().flat_map(|testbed| &testbed.nodes);
-    let (security, sources, addresses): (_, _, Vec<_>) = match plan.overload {
-        Some(_) => {
-            (Security::Starttls, SourceAddresses::PerAccount, nodes.map(Node::starttls_address).collect())
-        }
-        None => (Security::Plain, SourceAddresses::One, nodes.map(|node| node.clients).collect()),
+    let (security, addresses): (_, Vec<_>) = match plan.overload {
+        Some(_) => (Security::Starttls, nodes.map(Node::starttls_address).collect()),
+        None => (Security::Plain, nodes.map(|node| node.clients).collect()),
     };
+    let targets = Targets { sources: SourceAddresses::Shared, ..Targets::of(&addresses) };
     let settings = ClientSettings { security, ..settings(accounts.clone()) };
-    Engine::new(&Targets { sources, ..Targets::of(&addresses) }, settings, population.placements.len())
+    Engine::new(&targets, settings, population.placements.len())
 }
 
 fn accounts_of(domain: &str) -> Accounts {

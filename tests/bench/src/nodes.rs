@@ -56,7 +56,8 @@ impl Nodes {
             _ => (free_range(count)?, arguments),
         };
         let mut up = Command::new(program);
-        up.args(["up", "--plaintext", "--detach", "--domain", domain, "--nodes", &count.to_string()])
+        up.args(["up", "--plaintext", "--no-rate-limits", "--detach", "--domain", domain])
+            .args(["--nodes", &count.to_string()])
             .args(["--port", &port.to_string(), "--dir"])
             .arg(directory)
             .args(arguments)

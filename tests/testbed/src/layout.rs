@@ -66,6 +66,9 @@ impl Layout {
         let mut up = Command::new(&config.muster);
         up.args(["up", "--prepare", "--plaintext", "--domain", config.domain, "--nodes", &count.to_string()]);
         up.args(["--port", &first.to_string(), "--dir"]).arg(&directory);
+        if !config.is_rate_limited {
+            up.arg("--no-rate-limits");
+        }
         if let Some(peer) = &config.peer {
             up.args(["--peers", &format!("{}={}", peer.domain, peer.address)]);
         }

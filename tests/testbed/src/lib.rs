@@ -91,6 +91,8 @@ pub struct TestbedConfig {
     pub site: Option<SiteConfig>,
     /// Whether the cluster serves a benchmark. Its nodes then connect to each other directly, and log no commits.
     pub is_measured: bool,
+    /// Whether the listeners keep production's limits on connections and logins.
+    pub is_rate_limited: bool,
 }
 
 /// Another cluster.

@@ -49,7 +49,8 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
 /// Writes a node's configuration and returns its path. `storage` has the tables of the store and of the LDAP directory.
 pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf> {
     let seeds: Vec<_> = plan.nodes.iter().map(|node| format!("\"{}\"", node.gossip)).collect();
-    let (domain, rate_limited) = (&plan.domain, !plan.plaintext);
+    let domain = &plan.domain;
+    let rate_limited = plan.rate_limited;
     let mut text = format!(
         "# Written by `muster up` at each start: changes are lost. muster.toml at the root of the sources shows every key.\n\
          [node]\nid = \"{}\"\ndata = \"data\"\ndrain_seconds_max = 10\n\n\
@@ -58,8 +59,8 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
         node.id,
         node.http.port()
     );
-    if plan.plaintext {
-        // A cluster for tests has no rate limits and accepts short passwords.
+    if !rate_limited {
+        // Load tests use short passwords.
         text.push_str("password_chars_min = 1\n");
     }
     for name in &plan.components {
@@ -79,10 +80,10 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     listener("client", node.starttls, &format!("tls = \"starttls\"\nrate_limited = {rate_limited}\n"));
     listener("client", node.direct, &format!("tls = \"direct\"\nrate_limited = {rate_limited}\n"));
     if plan.plaintext {
-        listener("client", node.plain, "tls = \"none\"\nrate_limited = false\n");
+        listener("client", node.plain, &format!("tls = \"none\"\nrate_limited = {rate_limited}\n"));
     }
-    listener("component", node.component, "rate_limited = false\n");
-    listener("server", node.server, "rate_limited = false\n");
+    listener("component", node.component, &format!("rate_limited = {rate_limited}\n"));
+    listener("server", node.server, &format!("rate_limited = {rate_limited}\n"));
     listener("http", node.http, &format!("rate_limited = {rate_limited}\n{}", http_settings(plan, node)));
     listener("upload", plan.upload, "");
     listener("link", node.link, "");

@@ -49,9 +49,12 @@ pub struct Up {
     /// The directory for certificates, configuration and data; it is kept and reused
     #[arg(long, default_value = "var/up")]
     dir: PathBuf,
-    /// One more listener per node without TLS, and no rate limits per IP address: for load tests
+    /// One more listener per node, without TLS
     #[arg(long)]
     plaintext: bool,
+    /// Turn off the limits on connections, failed logins and registrations: for load tests
+    #[arg(long)]
+    no_rate_limits: bool,
     /// Components that may connect: "gateway bot" allows gateway.DOMAIN and bot.DOMAIN. DIR/components has their secrets
     #[arg(long, value_name = "NAMES")]
     components: Vec<String>,

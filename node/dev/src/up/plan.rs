@@ -36,6 +36,8 @@ pub(super) struct Plan {
     port: u16,
     pub(super) domain: String,
     pub(super) plaintext: bool,
+    /// Whether the listeners limit connections, failed logins and registrations.
+    pub(super) rate_limited: bool,
     /// The domains of components.
     pub(super) components: Vec<String>,
     /// Remote domains, each with the address of its server.
@@ -105,6 +107,7 @@ impl Plan {
             port,
             domain,
             plaintext,
+            rate_limited: !up.no_rate_limits,
             components,
             peers,
             settings,

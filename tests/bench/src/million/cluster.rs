@@ -67,7 +67,7 @@ impl<'a> Cluster<'a> {
         let arguments = ["--port", port.as_str(), "--components", "relay", "--no-demo"];
         // The node that joins later needs its files, too.
         let mut up = Command::new(&program);
-        up.args(["up", "--prepare", "--plaintext", "--domain", domain, "--nodes"])
+        up.args(["up", "--prepare", "--plaintext", "--no-rate-limits", "--domain", domain, "--nodes"])
             .arg((count + 1).to_string());
         execute(up.args(arguments).arg("--dir").arg(&dir))?;
         let (began, mut restore) = (Instant::now(), Command::new(&program));

@@ -41,6 +41,7 @@ pub(super) fn config(options: &Options, name: &str) -> anyhow::Result<TestbedCon
         peer: None,
         site: None,
         is_measured: true,
+        is_rate_limited: false,
     })
 }
 

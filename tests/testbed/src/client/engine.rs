@@ -186,6 +186,12 @@ impl Clients {
         &self.targets.addresses
     }
 
+    /// The address from which a client connects. `None`: the system chooses.
+    #[must_use]
+    pub fn source(&self, id: ClientId) -> Option<SocketAddr> {
+        self.targets.source(self.settings.accounts.first + id)
+    }
+
     /// The settings that all clients share.
     #[must_use]
     pub fn settings(&self) -> &ClientSettings {

@@ -8,6 +8,7 @@ use anyhow::bail;
 /// assigns.
 const PER_ADDRESS_MAX: usize = 10_000;
 const ADDRESSES: usize = 250;
+const SHARED_ADDRESSES: usize = 3;
 
 /// Whether clients come from many addresses in 127.0.0.0/8. This applies only to targets in that network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub enum SourceAddresses {
     Many,
     /// Another address for each account, as in real use. The addresses repeat after 62,500 accounts.
     PerAccount,
+    /// Each 10,000 accounts use three addresses in turn, like phones behind a carrier's NAT.
+    Shared,
 }
 
 /// Whether the two clients of a pair connect to the same node.
@@ -80,6 +83,9 @@ impl Targets {
             SourceAddresses::Many => Ipv4Addr::new(127, 1, 0, byte(account / PER_ADDRESS_MAX) + 1),
             SourceAddresses::PerAccount => {
                 Ipv4Addr::new(127, 2, byte(account / ADDRESSES), byte(account) + 1)
+            }
+            SourceAddresses::Shared => {
+                Ipv4Addr::new(127, 3, byte(account / PER_ADDRESS_MAX), byte(account % SHARED_ADDRESSES) + 1)
             }
         };
         Some(SocketAddr::from((address, 0)))
