@@ -74,6 +74,7 @@ const PAGES: &[Page] = pages![
     Operate "secrets" "Secrets" "docs/secrets.md",
     Operate "security" "Security" "docs/security.md",
     Operate "faults" "Fault tolerance" "docs/faults.md",
+    Operate "overload" "Overload control" "docs/overload.md",
     Operate "protocol" "The protocol between nodes" "docs/protocol.md",
 
     Reference "settings" "Settings" "muster.toml",
@@ -110,7 +111,7 @@ const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"
     "domains.js" "room-settings.js" "servers.js" "setting-pages.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
-    "logins.js" "trace.js"
+    "limited-addresses.js" "logins.js" "trace.js"
     "groups.js" "sites.js" "history.js" "integrations.js"
 );
 

@@ -299,6 +299,12 @@ await inspect("components");
 bot.close();
 console.log("they see the error of another server, and a component");
 
+await open("trace");
+await sees('h2:text-is("Limited IP addresses")');
+await sees('main a[href="#/settings/limits"]');
+await inspect("limited-addresses");
+console.log("they see the section of limited addresses");
+
 await open("traffic");
 await sees('figure[data-key="Memory"] .unit:text-matches("^[MG]B$")');
 await sees('figure[data-key="Memory"] .x-axis text:text-matches("[0-9][:.][0-9][0-9]")');

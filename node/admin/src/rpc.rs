@@ -1,13 +1,14 @@
 //! Requests between nodes, so that each node can show and change the whole cluster. No other site may send them.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_actors::diagnostics::{LoginRecord, TracePage};
 use muster_actors::requests::Request;
-use muster_actors::{OnlineAccount, PageRange, PeerStatus, System};
+use muster_actors::{LimitedAddress, OnlineAccount, PageRange, PeerStatus, System};
 use muster_cluster::State;
 use muster_proto::session::QueuedMessages;
 use muster_proto::site::SiteId;
@@ -128,6 +129,13 @@ requests! {
     /// The last login of each account that the node knows of, in seconds since 1970.
     "last-logins" READ: LastLogins(accounts: Vec<String>) -> Vec<Option<u64>> =
         |node| Ok(super::logins::last_on_node(&node.system, &accounts).await);
+    /// The limits that have delayed or refused an IP address at the node in the last minute.
+    "limited-addresses": LimitedAddresses -> Vec<LimitedAddress> = |node| Ok(node.system.limited_addresses());
+    /// The node resets the counters of an IP address.
+    "release-address": ReleaseAddress(address: IpAddr) -> () = |node| {
+        node.system.release_address(address);
+        Ok(())
+    };
     /// The events of a trace after the reader's position in each buffer.
     "trace": ReadTrace(id: String, positions: HashMap<u32, u64>) -> Option<TracePage> =
         |node| Ok(node.system.trace_page(&id, &positions));

@@ -79,6 +79,7 @@ pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
     ("report", "The id of the report"),
     ("message", "The id of the message in this archive"),
     ("trace", "The id of the trace"),
+    ("ip", "The IP address. An IPv6 address stands for its network of 64 bits"),
 ];
 
 macro_rules! commands {
@@ -352,6 +353,13 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "component";
     /// List the components with their connections
     "component list" [""] call: "GET /components", list: "peers", columns: PEER_COLUMNS;
+
+    /// IP addresses that have reached a limit for connections, failed logins or registrations
+    "limited-address";
+    /// List the addresses that a limit has delayed or refused in the last minute, on any node
+    "limited-address list" [""] call: "GET /limited-addresses", list: "addresses", columns: "address limit account nodes";
+    /// Reset the counters of an address on all nodes. Its open connections still count
+    "limited-address release IP" ["192.0.2.1"] call: "DELETE /limited-addresses/{ip}", done: "{ip}: released";
 
     "trace" ["juliet@example.org --seconds 60"] uses: "POST /traces, GET /traces/{id}";
     /// List the running traces

@@ -50,7 +50,10 @@ export const PAGES = {
   },
   limits: {
     title: "Limits", text: "Protect the server from heavy users.", keys: /./,
-    common: { stanza_bytes_max: "Largest message", resume_seconds_max: "Seconds to resume a lost connection", roster_items_max: "Contacts of one account", exempt_accounts: "Accounts without rate limits" },
+    common: {
+      stanza_bytes_max: "Largest message", resume_seconds_max: "Seconds to resume a lost connection", roster_items_max: "Contacts of one account", exempt_accounts: "Accounts without rate limits",
+      shared_networks: "Shared networks",
+    },
   },
 };
 

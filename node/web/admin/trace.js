@@ -1,7 +1,8 @@
-// The pages for troubleshooting: the choice of an address, and its live trace.
+// The pages for troubleshooting: the choice of an address, the limited IP addresses, and a live trace.
 
 import { call, get, may, session } from "./api.js";
 import { h, update } from "./dom.js";
+import { limitedAddresses } from "./limited-addresses.js";
 import { action, attempt, table } from "./parts.js";
 import { clock, plural } from "./words.js";
 
@@ -15,6 +16,8 @@ export const trace = (main, jid) => (jid ? follow(main, jid) : choose(main));
 
 function choose(main) {
   const list = h("div");
+  const limited = h("div");
+  const lookAtLimited = limitedAddresses(limited);
   const open = (event) => {
     event.preventDefault();
     const [page, text] = [event.submitter.value, event.target.elements.address.value.trim()];
@@ -30,7 +33,7 @@ function choose(main) {
       h("div", { class: "buttons" },
         h("button", { value: "users", class: "main" }, "Show logins"),
         may("accounts") && h("button", { value: "trace" }, "Trace"))));
-  main.append(list);
+  main.append(list, limited);
 
   const row = ({ id, jid, who, until }) => h("tr", { "data-key": id },
     h("th", { scope: "row" }, h("a", { href: `#/trace/${encodeURIComponent(jid)}` }, jid)),
@@ -43,7 +46,8 @@ function choose(main) {
     const traces = await running().catch((error) => (error.status === 503 ? [] : Promise.reject(error)));
     update(list, traces.length > 0 && [h("h2", null, "Running traces"), table("Running traces", ["Address", "Started by", "Ends", ""], traces.map(row))]);
   }
-  return { look, every: 5_000 };
+  // The administrator of a domain does not see the limited addresses.
+  return { look: () => Promise.all([look(), session.cluster && lookAtLimited()]), every: 5_000 };
 }
 
 const eventRow = (event) => h("tr", { "data-key": event.number },

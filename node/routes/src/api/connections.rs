@@ -139,7 +139,7 @@ impl DomainFilter {
 }
 
 /// The answers by node, and the nodes without an answer.
-async fn ask_nodes<R: Request>(
+pub(super) async fn ask_nodes<R: Request>(
     shared: &Shared,
     request: &R,
 ) -> Result<(Vec<(String, R::Response)>, Vec<String>), ApiError> {

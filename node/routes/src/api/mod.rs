@@ -22,6 +22,7 @@ pub mod groups;
 mod history;
 mod idempotency;
 mod invitations;
+mod limited_addresses;
 mod link;
 mod messages;
 mod moves;
@@ -269,6 +270,10 @@ static OPERATIONS: &[Operation] = operations! {
     get "/servers" READ => connections::servers;
     /// A page of the configured components, sorted by domain.
     get "/components" READ => connections::components;
+    /// The IP addresses that a limit has delayed or refused in the last minute, on any node.
+    get "/limited-addresses" READ => limited_addresses::list;
+    /// Resets the counters of an IP address on all nodes. Its open connections still count. 503: a node has not answered.
+    delete "/limited-addresses/{address}" NODES => limited_addresses::release;
     /// A page of the hosted domains, sorted by name.
     get "/domains" by_handler(Scope::Read) => domains::list;
     /// Adds a domain, and answers when all nodes serve it. It needs an API token with all scopes.

@@ -9,6 +9,7 @@ mod failures;
 mod filters;
 mod groups;
 mod journal;
+mod limited_addresses;
 mod link;
 mod live;
 mod password_links;
