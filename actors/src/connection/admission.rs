@@ -27,7 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts the actor of a connection when the queue admits it. A drain waits for the connection meanwhile.
 pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
-    let is_rate_limited = connection.listener.rate_limited;
+    // A site that relays a client has applied the rate of its address.
+    let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
+    let is_rate_limited = connection.listener.rate_limited && !is_relayed;
     connection.admission.login.take_if(|permit| is_rate_limited && !permit.take_token());
     if connection.admission.login.is_some() {
         return SocketRegistry::open(context, connection);

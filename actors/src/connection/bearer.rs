@@ -13,6 +13,9 @@ use crate::services::login_limits;
 impl Socket {
     /// This node checks a JWT by itself, so no limit applies to it. Each opaque token costs a request to its provider.
     pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
+        // The stream header can have named an account, whose password is not tested.
+        self.cancel_attempt();
+
         let is_counted = self.listener.rate_limited && !check.token.is_empty() && !is_jwt(&check.token);
         let secret = is_counted.then(|| Secret::OpaqueToken(hash64(check.token.as_bytes())));
         let source = self.login_source();

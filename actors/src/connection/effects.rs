@@ -40,7 +40,7 @@ impl Socket {
         for effect in effects {
             self.perform(effect, ctx);
         }
-        if self.login.is_some() && !self.stream.is_waiting_for_server() {
+        if self.login.is_some() {
             self.suspend_attempt();
         }
     }

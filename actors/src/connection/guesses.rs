@@ -102,8 +102,12 @@ impl Socket {
         attempt.reserved.is_some()
     }
 
-    /// Releases the tokens of the attempt, unless the test of its password has begun.
+    /// Releases the tokens of the attempt, unless the server works on its password.
     pub(super) fn suspend_attempt(&mut self) {
+        if self.tests_password() && self.stream.is_waiting_for_server() {
+            return;
+        }
+
         if let Some(attempt) = self.open_attempt() {
             attempt.reserved.take_if(|reserved| !reserved.is_failure);
         }

@@ -126,9 +126,7 @@ impl Socket {
         }
 
         let has_more = self.read(bytes_max, cx, ctx);
-        if !self.stream.is_waiting_for_server() {
-            self.suspend_attempt();
-        }
+        self.suspend_attempt();
         has_more
     }
 

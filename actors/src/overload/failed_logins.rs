@@ -99,6 +99,8 @@ enum Key {
     Address(LoginSource),
     /// The attempts with opaque tokens from an address. Wrong passwords do not count here.
     OpaqueTokens(LoginSource),
+    /// The same for the secrets of components, and for secrets without an account.
+    OtherSecrets(LoginSource),
     /// The attempts through a branch from unfamiliar addresses.
     Branch(SiteId),
     /// The attempts for an account from unfamiliar addresses.
@@ -146,7 +148,9 @@ impl Key {
     fn limit(&self) -> AddressLimit {
         match self {
             Self::Device(..) => AddressLimit::FailuresPerAccountMax,
-            Self::Address(_) | Self::OpaqueTokens(_) | Self::Branch(_) => AddressLimit::FailuresPerAddressMax,
+            Self::Address(_) | Self::OpaqueTokens(_) | Self::OtherSecrets(_) | Self::Branch(_) => {
+                AddressLimit::FailuresPerAddressMax
+            }
             Self::Account(_) => AddressLimit::FailuresFromNewAddressesMax,
         }
     }
@@ -298,9 +302,10 @@ impl FailedLogins {
 
         for (key, counter) in &mut self.state.lock().counters {
             let is_released = match key {
-                Key::Device(source, _) | Key::Address(source) | Key::OpaqueTokens(source) => {
-                    source.address == address
-                }
+                Key::Device(source, _)
+                | Key::Address(source)
+                | Key::OpaqueTokens(source)
+                | Key::OtherSecrets(source) => source.address == address,
                 Key::Account(account) => has_refused(account),
                 Key::Branch(_) => false,
             };
@@ -338,9 +343,12 @@ impl State {
             Secret::Password(account) if self.renewal_of(&(source, account.clone())).is_some() => {
                 return vec![device];
             }
+            Secret::Password(domain) if domain.node().is_none() => {
+                vec![device, Key::OtherSecrets(source), Key::Account(domain.clone())]
+            }
             Secret::Password(account) => vec![device, Key::Address(source), Key::Account(account.clone())],
             Secret::OpaqueToken(_) => vec![device, Key::OpaqueTokens(source)],
-            Secret::Unnamed => vec![Key::Address(source)],
+            Secret::Unnamed => vec![Key::OtherSecrets(source)],
         };
 
         keys.extend(source.branch.map(Key::Branch));
@@ -485,6 +493,16 @@ mod tests {
         }
 
         assert!(token(30).is_ok());
+    }
+
+    #[test]
+    fn invitations_and_passwords_do_not_use_up_the_tokens_of_each_other() {
+        let logins = logins();
+        while let Ok(mut attempt) = logins.try_attempt(HOME.into(), &Secret::Unnamed) {
+            attempt.is_failure = true;
+        }
+
+        assert_eq!((0..100).filter(|number| guess(&logins, HOME, &format!("n{number}"))).count(), 60);
     }
 
     #[test]

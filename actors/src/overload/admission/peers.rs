@@ -4,6 +4,7 @@
 //! - Each turn takes a token of its address, and a login gives it back. So the rate limit slows only peers that do not log in.
 //!   A connection that leaves before its turn has taken nothing.
 //! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no sign that the node lacks capacity.
+//!   Neither is the waiting of a network in which an address uses up its tokens.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub(super) struct Network {
     turns: u64,
     /// Those among them that have led to a login.
     logins: u64,
+    /// One of its addresses has recently used its last token.
+    is_at_rate_limit: bool,
 }
 
 /// The peers at one moment.
@@ -51,7 +54,7 @@ pub(super) struct PeersAt<'a> {
 
 impl Network {
     fn has_strangers(&self) -> bool {
-        self.turns > 2 * self.logins + 1
+        self.is_at_rate_limit || self.turns > 2 * self.logins + 1
     }
 }
 
@@ -70,15 +73,23 @@ impl Peers {
     }
 
     /// Whether the address of this path has a token, or needs none.
+    /// If not, the operator sees the address as limited.
     pub(super) fn has_token(&self, path: Path, now: Duration) -> bool {
-        let address = path.address();
-        let Some(bucket) = self.tokens.get(&address).filter(|_| path.is_rate_limited()) else { return true };
-
-        let has_token = bucket.wait_time(1, &self.rate(address), now).is_zero();
+        let has_token = self.tokens_suffice(path, now);
         if !has_token {
-            self.limits.note_reached(AddressLimit::ConnectionsPerAddressPerSecondMax, address, None, now);
+            self.limits.note_reached(
+                AddressLimit::ConnectionsPerAddressPerSecondMax,
+                path.address(),
+                None,
+                now,
+            );
         }
         has_token
+    }
+
+    fn tokens_suffice(&self, path: Path, now: Duration) -> bool {
+        let bucket = self.tokens.get(&path.address()).filter(|_| path.is_rate_limited());
+        bucket.is_none_or(|bucket| bucket.wait_time(1, &self.rate(path.address()), now).is_zero())
     }
 
     /// Takes a token of the address of this path, if it needs one.
@@ -92,7 +103,11 @@ impl Peers {
     /// A connection of this path has got its turn.
     pub(super) fn count_turn(&mut self, path: Path, now: Duration) {
         self.take_token(path, now);
-        self.network_mut(path.network()).turns += 1;
+        let has_token = self.tokens_suffice(path, now);
+
+        let network = self.network_mut(path.network());
+        network.turns += 1;
+        network.is_at_rate_limit |= !has_token;
     }
 
     /// A connection of this path has logged in after this number of turns.
@@ -105,7 +120,7 @@ impl Peers {
         }
     }
 
-    /// Whether fewer than half of the recent turns of this network have led to a login.
+    /// Whether fewer than half of the recent turns of this network have led to a login, or it has reached its rate limit.
     pub(super) fn has_strangers(&self, network: u64) -> bool {
         self.networks.get(&network).is_some_and(Network::has_strangers)
     }
@@ -129,6 +144,7 @@ impl Peers {
         self.halved_at = now;
         self.tokens.retain(|_, bucket| !bucket.is_full(now));
         self.networks.retain(|_, network| {
+            network.is_at_rate_limit = false;
             // A network of strangers that gets few turns must not become a network of users by waiting.
             if network.waiting == 0 || network.logins > 0 {
                 network.turns /= 2;

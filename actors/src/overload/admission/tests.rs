@@ -221,6 +221,10 @@ fn the_rate_of_an_address_counts_only_turns_without_a_login() {
         turns += 1;
     }
     assert_eq!(turns, 100);
+    assert!(
+        peers.has_strangers(path.network()),
+        "most turns have led to a login, but the limit causes the waiting"
+    );
     assert!(peers.has_token(path.with_rate_limit(false), now));
     assert!(peers.has_token(path, now + Duration::from_millis(20)));
 }

@@ -16,6 +16,8 @@ const ORDERED_WAIT_MAX: Duration = Duration::from_secs(2);
 const LEVELS: usize = 3;
 /// Marks the number of an IPv6 network.
 const IPV6: u64 = 1 << 48;
+/// Marks the number of a site. A site can invent addresses, so all its clients count as one network.
+const SITE: u64 = 2 << 48;
 /// Marks the number of a class for the connections to which the rate limit of their address applies.
 const RATE_LIMITED: u64 = 1;
 
@@ -25,13 +27,16 @@ pub(super) struct Path([u64; LEVELS]);
 
 impl Path {
     pub(super) fn new(class: PeerClass, address: IpAddr) -> Self {
-        let path = match address.to_canonical() {
+        let mut path = match address.to_canonical() {
             IpAddr::V4(address) => Self([0, u64::from(address.to_bits() >> 8), address.to_bits().into()]),
             IpAddr::V6(address) => {
                 let bits = (address.to_bits() >> 64) as u64;
                 Self([0, bits >> 16 | IPV6, bits])
             }
         };
+        if let PeerClass::Relayed(site) = class {
+            path.0[1] = SITE | u64::from(site.0);
+        }
         path.with_class(class)
     }
 
