@@ -26,8 +26,10 @@ const DELAY_MAX: Duration = Duration::from_secs(8);
 const UNDECIDED_TIME_MAX: Duration = Duration::from_secs(30);
 /// The shortest pause of an attempt that waits.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The number of addresses that are stored at once.
-const STORED_AT_ONCE: usize = 64;
+/// The number of addresses that are stored at once. A larger burst would delay the users of a slow node.
+const STORED_AT_ONCE: usize = 8;
+/// From this utilization of the node on, the addresses are stored at the lowest speed of planned work.
+const UTILIZATION_MAX: f64 = 0.5;
 /// The pause after the store has failed.
 const STORE_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -81,7 +83,7 @@ pub(crate) async fn attempt(
     }
 }
 
-/// Starts the task that stores the addresses of logins. It slows down while users wait.
+/// Starts the task that stores the addresses of logins. It takes a tenth of the time while the node is busy.
 pub(crate) fn start(context: &Arc<NodeContext>) {
     let node = context.clone();
     context.tasks.serve("familiar-addresses", async move || {
@@ -100,7 +102,10 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
                 sleep(STORE_RETRY_PAUSE).await;
             }
 
-            sleep(pause_after(began.elapsed(), node.overload.users_delay(&*node.storage))).await;
+            // A storm of logins leaves a long queue. Work that slows down only for waiting users would keep them waiting.
+            let is_busy = node.overload.load.utilization() >= UTILIZATION_MAX;
+            let delay = if is_busy { Duration::MAX } else { node.overload.users_delay(&*node.storage) };
+            sleep(pause_after(began.elapsed(), delay)).await;
         }
     });
 }
