@@ -23,6 +23,22 @@ pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {
 /// An answer that arrives later.
 pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
+/// The processor of a simulated node, which has one thread. The times are totals.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuUsage {
+    /// The cores that the node may use.
+    pub cores: f64,
+    /// The time in which the node had work.
+    pub busy: Duration,
+    /// The processor time of that work.
+    pub running: Duration,
+}
+
+impl CpuUsage {
+    /// A node whose work takes no time has a whole core, and uses none of it.
+    pub const IDLE: Self = Self { cores: 1.0, busy: Duration::ZERO, running: Duration::ZERO };
+}
+
 /// Everything outside of a simulated node, except for its register.
 pub trait Environment: Send + Sync + 'static {
     /// The address at which others reach this node.
@@ -33,6 +49,11 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Its wall clock: the time since 1970.
     fn wall_clock(&self) -> Duration;
+
+    /// Its processor.
+    fn cpu_usage(&self) -> CpuUsage {
+        CpuUsage::IDLE
+    }
 
     /// The time that the simulation adds to the cluster time of all nodes. Leases do not notice it.
     fn skipped_time(&self) -> Duration {
@@ -124,6 +145,11 @@ pub(crate) fn receives(payload: &[u8], kinds: impl FnOnce() -> &'static [&'stati
 /// The simulated node's monotonic clock.
 pub fn now() -> Option<Duration> {
     node(Environment::now)
+}
+
+/// The simulated node's processor.
+pub fn cpu_usage() -> Option<CpuUsage> {
+    node(Environment::cpu_usage)
 }
 
 /// The time that a simulation adds to the cluster time.

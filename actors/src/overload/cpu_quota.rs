@@ -1,23 +1,37 @@
 //! The processor time that this process has used, and its limit: the cores, or the CPU quota of a control group.
+//!
+//! A simulated node gets the values of its simulated processor.
 
 use std::fs::read_to_string;
 use std::path::Path;
 use std::time::Duration;
 
+use muster_cluster::simulation;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The processor time of all threads.
 pub(super) fn process_time() -> Duration {
-    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+    cpu_time(ClockId::ProcessCPUTime)
 }
 
 /// The processor time of this thread.
 pub(super) fn thread_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+    cpu_time(ClockId::ThreadCPUTime)
+}
+
+fn cpu_time(clock: ClockId) -> Duration {
+    match simulation::cpu_usage() {
+        Some(usage) => usage.running,
+        None => clock_gettime(clock).try_into().unwrap_or_default(),
+    }
 }
 
 /// The cores that the process may use now. Infinite if the system tells no limit.
 pub(super) fn cores() -> f64 {
+    if let Some(usage) = simulation::cpu_usage() {
+        return usage.cores;
+    }
+
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     affinity().min(quota(&groups, Path::new("/sys/fs/cgroup")))
 }

@@ -35,10 +35,10 @@ struct WorkTime {
 impl WorkTime {
     /// The totals of this thread. A simulation must not see real time.
     fn total() -> Self {
-        if simulation::is_active() {
-            return Self::default();
-        }
-        let busy = Handle::current().metrics().worker_total_busy_duration(0);
+        let busy = match simulation::cpu_usage() {
+            Some(usage) => usage.busy,
+            None => Handle::current().metrics().worker_total_busy_duration(0),
+        };
         Self { busy, running: cpu_quota::thread_time() }
     }
 
@@ -97,7 +97,7 @@ impl ThreadLoad {
 #[derive(Default)]
 struct Readings {
     threads: Vec<ThreadLoad>,
-    /// The cores that the process may use. Zero in a simulation.
+    /// The cores that the process may use. Zero until the first reading.
     quota: f64,
     /// The used share of that processor time.
     quota_used: f64,
@@ -116,9 +116,7 @@ impl LoadMeter {
             let (meter, tasks) = (self.clone(), tasks.clone());
             executor.run(move || meter.sample_thread(&tasks));
         }
-        if !simulation::is_active() {
-            self.clone().sample_quota(tasks);
-        }
+        self.clone().sample_quota(tasks);
     }
 
     fn sample_thread(self: Arc<Self>, tasks: &Tasks) {

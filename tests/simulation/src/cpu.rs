@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use muster_cluster::simulation::Pipe;
+use muster_cluster::simulation::{CpuUsage, Pipe};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
@@ -35,13 +35,33 @@ struct Limited {
     /// The share of a core, in percent.
     percent: u32,
     busy_until: Instant,
+    /// The duration of all work, including the part that lies in the future.
+    busy: Duration,
+    /// The time that a whole core would need for all work.
+    running: Duration,
 }
 
 impl Cpu {
     /// Gives the node this share of a core from now on.
     pub fn limit(&self, percent: u32) {
-        let busy_until = self.now();
-        *self.0.lock() = Some(Limited { percent, busy_until });
+        let unused =
+            Limited { percent, busy_until: Instant::now(), busy: Duration::ZERO, running: Duration::ZERO };
+        self.0.lock().get_or_insert(unused).percent = percent;
+    }
+
+    /// What the node measures of its processor.
+    ///
+    /// The processor time advances with each piece of work, like the node's clock.
+    /// The busy time counts only the past, because the node compares it with the time between two timers.
+    pub fn usage(&self) -> CpuUsage {
+        let Some(limited) = &*self.0.lock() else { return CpuUsage::IDLE };
+        let remaining = limited.busy_until.saturating_duration_since(Instant::now());
+
+        CpuUsage {
+            cores: f64::from(limited.percent) / 100.0,
+            busy: limited.busy.saturating_sub(remaining),
+            running: limited.running,
+        }
     }
 
     /// Whether work takes time.
@@ -61,9 +81,13 @@ impl Cpu {
             Work::Transfer => 40,
             Work::Message => 10,
         };
-        if let Some(Limited { percent, busy_until }) = &mut *self.0.lock() {
-            *busy_until = Instant::now().max(*busy_until) + Duration::from_micros(micros) * 100 / *percent;
-        }
+        let Some(limited) = &mut *self.0.lock() else { return };
+        let running = Duration::from_micros(micros);
+        let busy = running * 100 / limited.percent;
+
+        limited.busy_until = Instant::now().max(limited.busy_until) + busy;
+        limited.busy += busy;
+        limited.running += running;
     }
 }
 

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
+use muster_cluster::simulation::{BoxedFuture, CpuUsage, Environment, Pipe};
 use muster_cluster::{Epoch, GossipReport, NodeId, Slot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -190,6 +190,10 @@ impl Environment for NodeEnvironment {
     fn wall_clock(&self) -> Duration {
         let error = ERRORS.with_borrow(|errors| errors.get(&self.place).copied().unwrap_or(0));
         Duration::from_secs(DAY.saturating_add_signed(error)) + SKIPPED.get() + self.clock.ahead + self.now()
+    }
+
+    fn cpu_usage(&self) -> CpuUsage {
+        self.cpu.usage()
     }
 
     fn skipped_time(&self) -> Duration {

@@ -137,23 +137,66 @@ async fn chat_until_closed(mut client: Connection, user: String, closed: Rc<Cell
 #[test]
 fn a_slow_node_keeps_the_clients_that_it_can_serve() {
     with_crowd(1_000, async |scene, crowd| {
-        let (closed, mut chats) = (Rc::new(Cell::new(0)), Vec::new());
-        for user in (0..150).map(|number| format!("active{number}")) {
-            let mut client = log_in(&scene, 0, &user).await;
-            client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
-            wait_for(&mut client, "<enabled").await;
-            chats.push(chat_until_closed(client, user, closed.clone()));
-        }
         let epoch = scene.nodes.status(1).unwrap().epoch;
-        scene.nodes.cpu(0).limit(1);
-        for chat in chats {
-            tokio::task::spawn_local(chat);
-            sleep(Duration::from_millis(40)).await;
-        }
+        let closed = overload_first_node(&scene, 1_000).await;
         sleep(Duration::from_secs(40)).await;
         let status = scene.nodes.status(1).unwrap();
         assert_eq!((status.epoch, status.nodes[0].seen.member.state), (epoch.next(), State::Draining));
         assert_eq!((closed.get(), crowd.resumed.get()), (0, 0));
+    });
+}
+
+/// Gives the first node a hundredth of a core, and more active clients than it can serve without delay.
+/// Its two peers get this share of a core. Returns the number of those clients whose connections have ended.
+async fn overload_first_node(scene: &FaultTargets, peer_percent: u32) -> Rc<Cell<usize>> {
+    let closed = Rc::new(Cell::new(0));
+    let mut chats = Vec::new();
+    for user in (0..150).map(|number| format!("active{number}")) {
+        let mut client = log_in(scene, 0, &user).await;
+        client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+        wait_for(&mut client, "<enabled").await;
+        chats.push(chat_until_closed(client, user, closed.clone()));
+    }
+
+    for (place, percent) in [1, peer_percent, peer_percent].into_iter().enumerate() {
+        scene.nodes.cpu(place).limit(percent);
+    }
+    for chat in chats {
+        tokio::task::spawn_local(chat);
+        sleep(Duration::from_millis(40)).await;
+    }
+    closed
+}
+
+#[test]
+fn a_node_that_only_has_more_work_than_its_peers_stays() {
+    on_three_nodes(0, 0, 0, async |scene, _| {
+        let epoch = scene.nodes.status(1).unwrap().epoch;
+        let closed = overload_first_node(&scene, 1).await;
+        sleep(Duration::from_secs(40)).await;
+
+        assert_eq!((scene.nodes.status(1).unwrap().epoch, closed.get()), (epoch, 0));
+        let load = scene.nodes.status(0).unwrap().load;
+        assert!(load.delay_millis >= 250 && load.utilization_percent >= 90, "{load:?}");
+        assert!((8..=10).contains(&load.thread_millicores), "{load:?}");
+    });
+}
+
+#[test]
+fn a_node_that_is_too_slow_for_the_work_of_its_peers_gives_up_its_clients() {
+    on_three_nodes(0, 0, 0, async |scene, _| {
+        // These users do not depend on the first node, so they keep its peers at work.
+        let users = (0..).map(|number| format!("online{number}"));
+        let users = users.filter(|user| owner_of(&scene, &format!("{user}@{DOMAIN}")) != 0);
+        for user in users.take(8) {
+            let place = owner_of(&scene, &format!("{user}@{DOMAIN}"));
+            let client = log_in(&scene, 3 - place, &user).await;
+            tokio::task::spawn_local(chat(client, user, Rc::default(), Rc::default()));
+        }
+
+        let closed = overload_first_node(&scene, 20).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(closed.get(), 150, "{:?}", scene.nodes.status(1).unwrap().load);
     });
 }
 
