@@ -125,6 +125,10 @@ long-scene-faults: needs web ## Play all scenes with a kill and with a drain, fo
 long-crowds: needs web ## In the simulation: a room of OCCUPANTS=50000 loses its node, and a node with CONNECTIONS=200000 drains
 	OCCUPANTS=$(OCCUPANTS) CONNECTIONS=$(or $(CONNECTIONS),200000) $(TEST) $(OPTIMISED) --lib -- conversations::crowds --include-ignored --nocapture --test-threads 1
 
+.PHONY: long-storms
+long-storms: needs web ## In the simulation: SEEDS=60 storms of returning clients, with one line of measurements for each
+	SEEDS=$(or $(SEEDS),60) $(TEST) $(OPTIMISED) --lib -- conversations::storms --nocapture
+
 .PHONY: long-large-room
 long-large-room: $(if $(MUSTER),,quick) ## On four real nodes: the cost of a delivery to 500 and to OCCUPANTS=50000, and the death of the room's node
 	$(call need,command -v python3,python3)

@@ -26,6 +26,7 @@ mod restarts;
 mod shared_addresses;
 mod sleep;
 mod socket_copies;
+mod storms;
 
 use std::time::Duration;
 

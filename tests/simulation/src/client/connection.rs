@@ -42,12 +42,19 @@ impl DisconnectReason {
 pub struct Connection {
     end: End,
     parser: Parser,
+    /// The time limit for a write or an answer.
+    patience: Duration,
 }
 
 impl Connection {
     /// A connection on which nothing was sent yet.
     pub fn new(end: End) -> Self {
-        Self { end, parser: Parser::default() }
+        Self { end, parser: Parser::default(), patience: ANSWER_TIME_MAX }
+    }
+
+    /// Changes the time limit for each write and each answer.
+    pub fn set_patience(&mut self, patience: Duration) {
+        self.patience = patience;
     }
 
     /// Connects to a port of a node.
@@ -88,14 +95,21 @@ impl Connection {
         password: &str,
     ) -> Result<Self, DisconnectReason> {
         let mut connection = Self::dial_from(address, network, to, Port::Clients).await?;
-        connection.header().await?;
+        connection.log_in(user, password).await?;
+        Ok(connection)
+    }
+
+    /// Logs in on a new connection. Returns after the stream features that follow the login.
+    pub async fn log_in(&mut self, user: &str, password: &str) -> Result<(), DisconnectReason> {
+        self.header().await?;
+
         let plain = STANDARD.encode(format!("\0{user}\0{password}"));
         let auth = format!("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>");
-        connection.send(&auth).await?;
-        connection.expect("success").await?;
-        connection.restart();
-        connection.header().await?;
-        Ok(connection)
+        self.send(&auth).await?;
+        self.expect("success").await?;
+
+        self.restart();
+        self.header().await
     }
 
     /// Opens a stream, and reads its features.
@@ -110,7 +124,7 @@ impl Connection {
 
     /// Sends text.
     pub async fn send(&mut self, text: &str) -> Result<(), DisconnectReason> {
-        let sent = timeout(ANSWER_TIME_MAX, self.end.write_all(text.as_bytes())).await;
+        let sent = timeout(self.patience, self.end.write_all(text.as_bytes())).await;
         sent.map_err(|_| DisconnectReason::because("it does not read"))?.map_err(DisconnectReason::because)
     }
 
@@ -135,7 +149,7 @@ impl Connection {
 
     /// Waits for the next element, with a time limit.
     pub async fn answer(&mut self) -> Result<Element, DisconnectReason> {
-        timeout(ANSWER_TIME_MAX, self.receive())
+        timeout(self.patience, self.receive())
             .await
             .unwrap_or_else(|_| Err(DisconnectReason::because("no answer")))
     }
