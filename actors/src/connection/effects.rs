@@ -239,8 +239,10 @@ impl Socket {
         self.request_session_if_valid(request, ctx);
     }
 
-    /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt
-    /// counts as a failed login, so no client can register many accounts or try many tokens.
+    /// Refuses a registration or an invitation if the address has reached its limit, and returns whether it did.
+    ///
+    /// Each request that passes counts as a failure, even if it succeeds. So no client can try many names or invitations.
+    /// Single sign-on and components share this counter. Logins with a password have their own.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_refused = self.listener.rate_limited && !self.count_unnamed_failure();
         if is_refused {
