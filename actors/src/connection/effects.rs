@@ -244,22 +244,12 @@ impl Socket {
     /// Each request that passes counts as a failure, even if it succeeds. So no client can try many names or invitations.
     /// Single sign-on and components share this counter. Logins with a password have their own.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
-        let is_refused = self.listener.rate_limited && !self.count_unnamed_failure();
+        let is_refused = self.listener.rate_limited && !self.count_failed_attempt(&Secret::Unnamed);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";
             self.feed(Input::Registered(Err(Condition::ResourceConstraint.text(text))), ctx);
         }
         is_refused
-    }
-
-    /// Counts a failed login of the address. Returns `false` if the address has reached its limit.
-    fn count_unnamed_failure(&self) -> bool {
-        let logins = &self.context.overload.failed_logins;
-        let attempt = logins.try_attempt(self.login_source(), &Secret::Unnamed);
-        let attempt = attempt
-            .inspect_err(|blocked| logins.note_blocked(self.login_source(), &Secret::Unnamed, *blocked));
-
-        attempt.map(|mut attempt| attempt.is_failure = true).is_ok()
     }
 
     fn register(&mut self, registrant: Registrant, ctx: &mut Context<Self>) {

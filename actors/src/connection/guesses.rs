@@ -146,18 +146,28 @@ impl Socket {
         }
 
         // A component, or a name that no account can have, fails without a lookup.
-        let without_lookup = || {
-            let secret = account.cloned().map_or(Secret::Unnamed, Secret::Password);
-            self.context.overload.failed_logins.try_attempt(self.login_source(), &secret).ok()
-        };
-        let reserved = self.login.as_ref().and_then(|login| login.attempt.as_ref()?.reserved.as_ref());
-        if reserved.is_none()
-            && let Some(mut attempt) = without_lookup()
-        {
-            attempt.is_failure = true;
+        if self.open_attempt().is_none_or(|attempt| attempt.reserved.is_none()) {
+            self.count_failed_attempt(&account.cloned().map_or(Secret::Unnamed, Secret::Password));
         }
         self.note_password_test();
         self.take_attempt();
+    }
+
+    /// Counts a failure for which no attempt is open. Returns `false`, and counts nothing, if a limit blocks the attempt.
+    pub(super) fn count_failed_attempt(&self, secret: &Secret) -> bool {
+        let logins = &self.context.overload.failed_logins;
+        let source = self.login_source();
+
+        match logins.try_attempt(source, secret) {
+            Ok(mut attempt) => {
+                attempt.is_failure = true;
+                true
+            }
+            Err(blocked) => {
+                logins.note_blocked(source, secret, blocked);
+                false
+            }
+        }
     }
 
     /// Ends the attempt without a failure.
