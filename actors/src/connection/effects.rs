@@ -4,7 +4,7 @@ use std::task::{Poll, Waker};
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
 use jid::BareJid;
-use muster_cluster::{Slot, hash64};
+use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::machine::SessionRequest;
@@ -21,8 +21,7 @@ use super::{Socket, State, close_reason_text};
 use crate::account_providers::key_derivation::{offload_login, while_active};
 
 use crate::federation::dane::PeerCertificates;
-use crate::overload::ShareKey;
-use crate::overload::admission::{LoginPermit, network_and_address};
+use crate::overload::admission::LoginPermit;
 use crate::overload::failed_logins::Secret;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
@@ -194,8 +193,7 @@ impl Socket {
         self.with_permit(LoginPermit::begin_request);
         let (options, domain) =
             (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
-        // The networks of a domain take turns.
-        let share = ShareKey(hash64(domain.as_bytes()), network_and_address(self.peer()).0);
+        let share = self.login_share();
         let derived = async move {
             Ok(while_active(&options, &domain, offload_login(share, move || derivation.run())).await??)
         };

@@ -13,6 +13,7 @@ use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
+use crate::overload::ShareKey;
 use crate::overload::failed_logins::Secret;
 
 /// The interval at which a socket checks whether its client still waits for slow work.
@@ -67,6 +68,11 @@ impl Socket {
             logins.note_login(self.login_source(), domain);
         }
         is_admitted
+    }
+
+    /// The share of this login in the queues that check passwords and tokens. The networks of a domain take turns there.
+    pub(super) fn login_share(&self) -> ShareKey {
+        ShareKey::of_network(self.stream.domain().unwrap_or_default(), self.peer())
     }
 
     /// Notes the result of a look-up that began at this revision.

@@ -3,9 +3,12 @@
 //! A domain may use three quarters of what the other domains leave. Its busy accounts compete for one half of that limit:
 //! each may use half of what the others leave. The second half remains for accounts within their *reserve*.
 
+use std::net::IpAddr;
+
 use muster_cluster::hash64;
 use muster_proto::share::Share;
 
+use super::admission::network_and_address;
 use super::eviction::{ROOT, Ranking};
 
 /// The pool divided by this number is the reserve of each account.
@@ -14,6 +17,14 @@ const RESERVES: usize = 256;
 /// The hashes of the domain and the account of a [`Share`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareKey(pub u64, pub u64);
+
+impl ShareKey {
+    /// The share of a client that has not logged in to the domain yet. Its network takes the place of the account.
+    pub fn of_network(domain: &str, address: IpAddr) -> Self {
+        let (network, _) = network_and_address(address);
+        Self(hash64(domain.as_bytes()), network)
+    }
+}
 
 impl<'a, T: Into<Share<'a>>> From<T> for ShareKey {
     fn from(share: T) -> Self {
