@@ -539,8 +539,6 @@ impl System {
     /// A busy entity can have seconds of work in its mailbox. On the links of the next incarnation, its handover would replace newer state.
     async fn end_incarnation(&self) {
         let context = &self.context;
-        let barrier =
-            || join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier));
         context.handover().apply_table(self.cluster.table(), NodeContext::handle_message);
         context.lifecycle.started.store(false, Ordering::Relaxed);
         if context.lifecycle.leaving.load(Ordering::Relaxed) && self.may_have_last_copies() {
@@ -552,12 +550,12 @@ impl System {
         if self.cluster.withdrawn_for() == Some(Fitness::Slow) {
             SocketRegistry::of(context)
                 .close_waiting(&StreamError::with_text(StreamCondition::SystemShutdown, why));
-            barrier().await;
+            self.wait_for_executors().await;
         }
         // During the first round, a call by the previous table or a promoted replica can still start an entity.
         for _ in 0..2 {
             self.discard_state(why).await;
-            barrier().await;
+            self.wait_for_executors().await;
             context.deliveries.clear();
             context.handovers.clear();
             context.repair.revocations.lock().clear();
@@ -566,6 +564,12 @@ impl System {
         context.diagnostics.logins.clear();
         // All other nodes can have stopped meanwhile.
         context.lifecycle.stops.expect_snapshots();
+    }
+
+    /// Waits until all executors, also those of the links, have run the work that is queued now.
+    async fn wait_for_executors(&self) {
+        let executors = self.context.link_executors.iter().chain(&self.context.executors);
+        join_all(executors.map(Executor::barrier)).await;
     }
 
     fn update_key_retention(&self) {

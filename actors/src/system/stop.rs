@@ -25,7 +25,6 @@ use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::message::call::Call;
 use crate::requests::Request;
-use crate::runtime::executor::Executor;
 use crate::state::moving_slots::Redundancy;
 use crate::state::stops::{
     SNAPSHOTS, STOPS, STORE, SnapshotName, Stage, Stop, encode_header, fenced_batch, has_entity,
@@ -411,9 +410,8 @@ impl System {
 
     /// Stores the entities that have arrived after the first snapshots. Their senders have dropped their replicas.
     async fn write_late_snapshots(&self, me: Incarnation) -> Result<(), IncompleteStop> {
-        let context = &self.context;
-        context.lifecycle.stops.stage.store(Stage::Ending as u8, Ordering::Release);
-        join_all(context.link_executors.iter().chain(&context.executors).map(Executor::barrier)).await;
+        self.context.lifecycle.stops.stage.store(Stage::Ending as u8, Ordering::Release);
+        self.wait_for_executors().await;
 
         self.write_snapshots(me).await.map(drop)
     }
