@@ -23,8 +23,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::address_limits::{AddressLimit, AddressLimits, network};
+use crate::runtime::metrics::count_dropped;
 
-// queue: Addresses of logins that wait for the store | {ENTRIES_MAX} | FIFO | – | Other nodes learn the address after the next login.
+// queue: Addresses of logins that wait for the store | {ENTRIES_MAX} | FIFO | – | The address is dropped and counted. Other nodes learn it after the next login.
 
 /// The time in which an empty counter becomes full.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -266,7 +267,10 @@ impl FailedLogins {
         let mut state = self.state.lock();
 
         let mut renewal = state.renewal_of(&pair).unwrap_or_default();
-        if renewal <= now && state.unstored.len() < ENTRIES_MAX {
+        let is_due = renewal <= now;
+        if is_due && state.unstored.len() >= ENTRIES_MAX {
+            count_dropped("familiar_address");
+        } else if is_due {
             renewal = now + RENEW_AFTER;
             state.unstored.push_back(pair.clone());
             self.has_unstored.notify_one();

@@ -24,7 +24,7 @@ muster_metrics::declare! {
     ): "Stanzas refused because their owner could not take them, by condition.";
     Counter muster_dropped_total(
         kind = ["client_input", "client_output", "crash_log", "delivery", "delivery_ack", "diagnostics",
-            "fanout", "held_stanza", "parked_call", "queue_state",
+            "familiar_address", "fanout", "held_stanza", "parked_call", "queue_state",
             "replica_ack", "response", "slot_request",
             "unreadable"],
     ): "Items dropped on purpose, by kind.";

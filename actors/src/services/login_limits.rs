@@ -16,7 +16,7 @@ use crate::overload::address_limits::AddressLimit;
 use crate::overload::failed_logins::{Attempt, Blocked, LoginSource, Secret};
 use crate::overload::planned::pause_after;
 use crate::runtime::clock::now;
-use crate::runtime::metrics::muster_logins_throttled_total;
+use crate::runtime::metrics::{count_dropped, muster_logins_throttled_total};
 
 // queue: Logins at a limit for failed logins | {DELAY_MAX} for a token; {UNDECIDED_TIME_MAX} for running attempts | none | every {RETRY_PAUSE} | The login gets `temporary-auth-failure`.
 
@@ -95,7 +95,15 @@ pub(crate) fn start(context: &Arc<NodeContext>) {
                 let results =
                     join_all(logins.iter().map(|(source, account)| store(&node, *source, account))).await;
                 let mut results = results.into_iter();
-                logins.retain(|_| matches!(results.next(), Some(Err(StoreError::Unavailable(_)))));
+                logins.retain(|_| match results.next() {
+                    Some(Err(StoreError::Unavailable(_))) => true,
+                    Some(Err(error)) => {
+                        count_dropped("familiar_address");
+                        tracing::debug!(%error, "the address of a login was not stored");
+                        false
+                    }
+                    Some(Ok(())) | None => false,
+                });
                 if logins.is_empty() {
                     break;
                 }
