@@ -5,10 +5,10 @@ use muster_cluster::hash64;
 use muster_proto::sasl::bearer::{BearerCheck, BearerError, BearerVerdict, is_jwt};
 use muster_proto::stream::Input;
 
-use super::Socket;
+use super::{Socket, State};
 use crate::diagnostics::RATE_LIMITED;
-use crate::overload::failed_logins::Secret;
-use crate::services::login_limits;
+use crate::overload::failed_logins::{Attempt, Secret};
+use crate::services::login_limits::{self, TooManyFailures};
 
 impl Socket {
     /// This node checks a JWT by itself, so no limit applies to it. Each opaque token costs a request to its provider.
@@ -17,24 +17,42 @@ impl Socket {
         self.cancel_attempt();
 
         let is_counted = self.listener.rate_limited && !check.token.is_empty() && !is_jwt(&check.token);
-        let secret = is_counted.then(|| Secret::OpaqueToken(hash64(check.token.as_bytes())));
+        if !is_counted {
+            return self.check_bearer_token(check, None, ctx);
+        }
+
+        let context = self.context.clone();
         let source = self.login_source();
+        let secret = Secret::OpaqueToken(hash64(check.token.as_bytes()));
+        let allowed = async move { login_limits::attempt(&context, source, &secret).await };
+
+        let on_result =
+            move |allowed: Result<Attempt, TooManyFailures>, socket: &mut Self, ctx: &mut Context<Self>| {
+                if socket.state != State::Open {
+                    return;
+                }
+
+                match allowed {
+                    Ok(attempt) => socket.check_bearer_token(check, Some(attempt), ctx),
+                    Err(TooManyFailures) => {
+                        let outcome = Err(BearerError::Unavailable(RATE_LIMITED.into()));
+                        let verdict = BearerVerdict { outcome, discovery_url: None };
+                        socket.feed(Input::BearerVerified(Box::new(verdict)), ctx);
+                    }
+                }
+            };
+        self.await_for_client(allowed, |_| (), ctx, on_result);
+    }
+
+    /// Lets the issuer check the token. An invalid token makes the attempt a failure.
+    fn check_bearer_token(&self, check: BearerCheck, attempt: Option<Attempt>, ctx: &mut Context<Self>) {
         let revision = self.context.providers.cache.revision();
         let context = self.context.clone();
 
         // The check has its own task. Otherwise a client that leaves could stop the creation of its account halfway.
         let verdict = actix_rt::spawn(async move {
-            let mut attempt = None;
-            if let Some(secret) = secret {
-                let Ok(allowed) = login_limits::attempt(&context, source, &secret).await else {
-                    let outcome = Err(BearerError::Unavailable(RATE_LIMITED.into()));
-                    return BearerVerdict { outcome, discovery_url: None };
-                };
-                attempt = Some(allowed);
-            }
-
             let verdict = context.accounts().verify_bearer(check, &context.options.load_full()).await;
-            if let Some(attempt) = &mut attempt {
+            if let Some(mut attempt) = attempt {
                 attempt.is_failure = matches!(verdict.outcome, Err(BearerError::Invalid(_)));
             }
             verdict
