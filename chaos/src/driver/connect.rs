@@ -1,7 +1,5 @@
 //! Sessions log in, lose their connection, and resume at another node.
 
-use std::time::Duration;
-
 use muster_testbed::client::{ClientId, Clients};
 use rand::Rng;
 
@@ -10,7 +8,7 @@ use super::{ASK_EVERY, TrafficDriver};
 use crate::history::{
     ClientCommand, ClientCounts, Disconnection, FailedResumption, SessionRecord, Violation, second_of,
 };
-use crate::invariants::NO_LOCKOUT;
+use crate::invariants::record_failed_login;
 
 /// The interval at which a run with overload prints the numbers of its clients.
 const PRINT_EVERY_SECONDS: usize = 10;
@@ -101,7 +99,9 @@ impl TrafficDriver {
             let took = (now - since).as_secs_f64();
             let node = self.shared_history.write().node_name(session.node);
             session.tried.push(format!("{node} for {took:.2} s: {why}"));
-            self.check_lockout(id, since, &node, why);
+            if self.has_wrong_passwords {
+                record_failed_login(&mut self.shared_history.write(), id, since, &node, why);
+            }
         }
         if why.contains("handled-count-too-high") {
             let what = format!("client {id}: {why}");
@@ -111,19 +111,6 @@ impl TrafficDriver {
         let session = &mut self.sessions[id];
         session.state = SessionState::Disconnected { next: now + pause };
         session.asked_at = None;
-    }
-
-    /// Records a violation if a node has refused a login that began at `since`, and no fault explains the refusal.
-    fn check_lockout(&self, id: ClientId, since: Duration, node: &str, why: &str) {
-        if !self.has_wrong_passwords || !why.contains("temporary-auth-failure") {
-            return;
-        }
-
-        let mut history = self.shared_history.write();
-        if !history.incidents.iter().any(|incident| incident.may_refuse_login(since)) {
-            let what = format!("{node} refused the correct password of client {id}: {why}");
-            history.violations.push(Violation { at: since, invariant: NO_LOCKOUT, what });
-        }
     }
 
     /// Requests acknowledgements, drops connections that time out, and reconnects to other nodes.

@@ -1,9 +1,14 @@
 //! The failed logins of other devices at the same address do not lock out a user.
 
+use std::time::Duration;
+
+use muster_testbed::client::ClientId;
+
 use super::{Invariant, recorded_violations};
+use crate::history::{History, Violation};
 
 /// The name of the promise.
-pub(crate) const NO_LOCKOUT: &str = "no-lockout";
+const NO_LOCKOUT: &str = "no-lockout";
 
 pub(super) const ACCEPTED: Invariant = Invariant {
     name: NO_LOCKOUT,
@@ -11,3 +16,41 @@ pub(super) const ACCEPTED: Invariant = Invariant {
     source: "docs/security.md: rate limits before login",
     check: |history, _| recorded_violations(history, NO_LOCKOUT),
 };
+
+/// Records a violation if a node has refused a login that began at `since`, and no fault explains the refusal.
+pub(crate) fn record_failed_login(
+    history: &mut History,
+    id: ClientId,
+    since: Duration,
+    node: &str,
+    why: &str,
+) {
+    let is_refusal = why.contains("temporary-auth-failure");
+    if is_refusal && !history.incidents.iter().any(|incident| incident.may_refuse_login(since)) {
+        let what = format!("{node} refused the correct password of client {id}: {why}");
+        history.violations.push(Violation { at: since, invariant: NO_LOCKOUT, what });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Incident;
+    use crate::invariants::testing::{at, terms};
+
+    #[test]
+    fn a_refused_login_is_a_violation_unless_a_fault_explains_it() {
+        let violations = |fault: &'static str, second: u64, why: &str| {
+            let incident = Incident { fault, from: at(10), whole: Some(at(20)), ..Incident::default() };
+            let mut history = History { incidents: vec![incident], ..History::default() };
+
+            record_failed_login(&mut history, 0, at(second), "node 1", why);
+            (ACCEPTED.check)(&history, &terms()).len()
+        };
+
+        assert_eq!(violations("calm", 15, "temporary-auth-failure"), 1);
+        assert_eq!(violations("crash", 60, "temporary-auth-failure"), 1);
+        assert_eq!(violations("crash", 15, "temporary-auth-failure"), 0);
+        assert_eq!(violations("calm", 15, "no answer to a log-in"), 0);
+    }
+}

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 pub(crate) use directory::DIRECTORY_LOGINS;
 pub(crate) use duplicates::NOTHING_TWICE;
-pub(crate) use logins::NO_LOCKOUT;
+pub(crate) use logins::record_failed_login;
 pub use overload::ALL as OF_OVERLOAD;
 pub(crate) use overload::{OVERLOAD_ENDS, SERVICE_CONTINUES};
 pub use platform::ALL as OF_PLATFORM;
