@@ -72,6 +72,8 @@ struct Pool {
     per_domain_max: Option<usize>,
     /// The requests of each account, oldest first. No queue is empty.
     waiting: BTreeMap<ShareKey, VecDeque<oneshot::Sender<FairPermit>>>,
+    /// The number of requests in `waiting`, including cancelled ones.
+    waiting_count: usize,
     /// The keys of `waiting` for each domain, in the order of their turns.
     turns: BTreeMap<u64, VecDeque<ShareKey>>,
 }
@@ -92,18 +94,26 @@ impl FairSemaphore {
 
     /// Waits for a permit. The caller must limit the number of requests that wait.
     pub fn acquire(&self, key: ShareKey) -> impl Future<Output = FairPermit> + Send + use<> {
+        let permit = self.acquire_bounded(key, usize::MAX);
+        async move { permit.await.expect("an unbounded queue keeps each open request") }
+    }
+
+    /// Waits for a permit among at most `waiting_max` requests. All requests of a semaphore must have the same bound.
+    ///
+    /// `None`: the queue was full, and this was the newest request of the key with the most requests.
+    pub fn acquire_bounded(
+        &self,
+        key: ShareKey,
+        waiting_max: usize,
+    ) -> impl Future<Output = Option<FairPermit>> + Send + use<> {
         let shared = self.0.clone();
         async move {
             let (sender, permit) = oneshot::channel();
-            {
-                let Pool { waiting, turns, .. } = &mut *shared.lock();
-                if !waiting.contains_key(&key) {
-                    turns.entry(key.0).or_default().push_back(key);
-                }
-                waiting.entry(key).or_default().push_back(sender);
-            }
+            shared.lock().push(key, sender);
             grant(&shared, key.0);
-            permit.await.expect("the pool keeps each open request")
+            shared.lock().evict_if_over(waiting_max, key);
+
+            permit.await.ok()
         }
     }
 
@@ -126,6 +136,38 @@ impl Pool {
             && (self.per_domain_max.is_some() || self.shares.admits(key, self.max))
     }
 
+    fn push(&mut self, key: ShareKey, request: oneshot::Sender<FairPermit>) {
+        if !self.waiting.contains_key(&key) {
+            self.turns.entry(key.0).or_default().push_back(key);
+        }
+        self.waiting.entry(key).or_default().push_back(request);
+        self.waiting_count += 1;
+    }
+
+    /// Removes one request of the longest queue if too many wait. Among equal queues, that of `latest` loses.
+    fn evict_if_over(&mut self, waiting_max: usize, latest: ShareKey) {
+        if self.waiting_count <= waiting_max {
+            return;
+        }
+        let longest = self.waiting.iter_mut().max_by_key(|(key, requests)| (requests.len(), **key == latest));
+        let Some((&key, requests)) = longest else { return };
+
+        // If the oldest request is cancelled, no open one has to be refused.
+        if requests[0].is_closed() {
+            requests.pop_front();
+        } else {
+            requests.pop_back();
+        }
+        self.waiting_count -= 1;
+
+        if requests.is_empty() {
+            self.waiting.remove(&key);
+            let mut keys = self.turns.remove(&key.0).unwrap_or_default();
+            keys.retain(|other| *other != key);
+            self.turns.extend((!keys.is_empty()).then_some((key.0, keys)));
+        }
+    }
+
     /// Removes the request that gets the next permit. Among equal domains, the one after `changed` is first.
     fn pop(&mut self, changed: u64) -> Option<(ShareKey, oneshot::Sender<FairPermit>)> {
         // Without a total limit, a change concerns no other domain.
@@ -137,7 +179,15 @@ impl Pool {
         let (_, domain, position) = candidates.min()?;
         let mut keys = self.turns.remove(&domain)?;
         let (key, mut requests) = self.waiting.remove_entry(&keys.remove(position)?)?;
+
+        // Otherwise a key whose requests time out would spend all its turns on them.
+        while requests.len() > 1 && requests[0].is_closed() {
+            requests.pop_front();
+            self.waiting_count -= 1;
+        }
         let request = requests.pop_front()?;
+        self.waiting_count -= 1;
+
         if !requests.is_empty() {
             keys.push_back(key);
             self.waiting.insert(key, requests);
@@ -207,6 +257,37 @@ mod tests {
         drop((granted, waiting, held));
         let pool = semaphore.0.lock();
         assert_eq!((pool.shares.total, pool.waiting.len(), pool.turns.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_full_queue_refuses_the_newest_request_of_the_key_with_the_most() {
+        let semaphore = FairSemaphore::new(1, 1);
+        let held = semaphore.try_acquire(ShareKey(1, 0)).unwrap();
+
+        let mut waiting = [1, 1, 2, 3, 4].map(|it| semaphore.acquire_bounded(ShareKey(1, it), 3).boxed());
+        assert!(waiting[..4].iter_mut().all(|it| it.now_or_never().is_none()));
+        assert!(matches!((&mut waiting[1]).now_or_never(), Some(None)));
+        assert!(matches!((&mut waiting[4]).now_or_never(), Some(None)), "all keys have one request");
+
+        drop(held);
+        for index in [0, 2, 3] {
+            assert!(matches!((&mut waiting[index]).now_or_never(), Some(Some(_))), "{index}");
+        }
+        let pool = semaphore.0.lock();
+        assert_eq!((pool.waiting_count, pool.waiting.len(), pool.turns.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_cancelled_request_does_not_use_the_turn_of_its_key() {
+        let semaphore = FairSemaphore::new(1, 1);
+        let held = semaphore.try_acquire(ShareKey(1, 0)).unwrap();
+        let mut waiting = Vec::from([1, 1, 2].map(|it| semaphore.acquire(ShareKey(1, it)).boxed()));
+        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
+
+        drop(waiting.remove(0));
+        drop(held);
+
+        assert!((&mut waiting[0]).now_or_never().is_some());
     }
 
     #[test]
