@@ -5,8 +5,11 @@ use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::sasl::bearer::{BearerError, BearerSupport};
 
 use super::AccountProviders;
+use crate::overload::ShareKey;
 
 /// Checks the bearer tokens of one domain. Every method answers within a limited time.
+///
+/// `share` names the client's network. If requests wait in a queue, the shares must take turns there.
 #[async_trait]
 pub trait TokenVerifier: Send + Sync {
     /// The mechanisms in which the domain accepts tokens.
@@ -16,7 +19,7 @@ pub trait TokenVerifier: Send + Sync {
     fn discovery_url(&self) -> Option<String>;
 
     /// The user of an access token. The token is not empty.
-    async fn verify(&self, token: &str) -> Result<Identity, BearerError>;
+    async fn verify(&self, token: &str, share: ShareKey) -> Result<Identity, BearerError>;
 
     /// The URL at which a browser begins a login at the OpenID provider.
     async fn authorization_url(&self, flow: &CodeFlow) -> Result<String, BearerError>;
@@ -27,6 +30,7 @@ pub trait TokenVerifier: Send + Sync {
         flow: &CodeFlow,
         code: &str,
         issuer: Option<&str>,
+        share: ShareKey,
     ) -> Result<Identity, BearerError>;
 }
 

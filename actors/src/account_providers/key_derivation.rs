@@ -5,7 +5,6 @@ use std::task::Poll;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use jid::BareJid;
 use muster_cluster::simulation;
 use muster_proto::registries::Registries;
 use muster_proto::sasl::{self, Credentials, Failure, PasswordError, Refusal};
@@ -33,21 +32,18 @@ pub fn derive(password: &str, iterations: u32) -> Result<Credentials, PasswordEr
     Credentials::derive(password, seed(), iterations)
 }
 
-/// Runs [`sasl::is_password`] on a blocking thread.
+/// Runs [`sasl::is_password`] on a blocking thread when `share` has its turn.
 ///
 /// # Errors
 /// Too many logins wait, or the runtime ends.
 pub async fn is_password(
-    account: &BareJid,
     password: &str,
     found: Option<Credentials>,
     iterations: u32,
+    share: ShareKey,
 ) -> Result<bool, StoreError> {
     let password = password.to_owned();
-    offload_login(account.domain().as_str().into(), move || {
-        sasl::is_password(&password, found.as_ref(), iterations)
-    })
-    .await
+    offload_login(share, move || sasl::is_password(&password, found.as_ref(), iterations)).await
 }
 
 /// As [`offload`], for a login. The login fails if it gets no turn in time.
@@ -130,12 +126,39 @@ fn a_login_that_waits_does_no_work_after_a_suspension() {
     assert!(login.now_or_never().unwrap().is_err());
 }
 
+/// The tests of a process share [`PERMITS`], so only one at a time may take all permits of a domain.
+#[cfg(test)]
+static EXCLUSIVE_TEST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 #[cfg(test)]
 #[tokio::test(start_paused = true)]
 async fn a_login_that_gets_no_turn_in_time_fails_without_work() {
+    let _exclusive = EXCLUSIVE_TEST.lock().await;
     let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
     let _permits =
         futures_util::future::join_all((0..half).map(|_| PERMITS.acquire("busy.lit".into()))).await;
     let derived = offload_login::<()>("busy.lit".into(), || unreachable!()).await;
     assert!(matches!(derived, Err(StoreError::Unavailable(_))));
+}
+
+#[cfg(test)]
+#[tokio::test]
+async fn networks_take_turns_in_the_queue_of_password_hashes() {
+    use futures_util::FutureExt;
+
+    let _exclusive = EXCLUSIVE_TEST.lock().await;
+    let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
+    let mut permits =
+        futures_util::future::join_all((0..half).map(|_| PERMITS.acquire("busy.lit".into()))).await;
+
+    let mut checks = [1_u8, 1, 2].map(|network| {
+        let share = ShareKey::of_network("busy.lit", std::net::IpAddr::from([10, 0, network, 1]));
+        Box::pin(is_password("wrong", None, 2, share))
+    });
+    assert!(checks.iter_mut().all(|check| check.now_or_never().is_none()));
+
+    // The second check is not polled again, so it would keep the only free permit.
+    drop(permits.pop());
+    assert_eq!((&mut checks[0]).await, Ok(false));
+    assert_eq!((&mut checks[2]).await, Ok(false));
 }

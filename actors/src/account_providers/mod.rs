@@ -21,6 +21,7 @@ use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::store::{FieldRange, StoreError, Write};
 
+use crate::overload::ShareKey;
 pub use bearer::{CodeFlow, TokenVerifier};
 pub(crate) use cache::ALL_ACCOUNTS;
 pub use cache::CacheLimits;
@@ -66,7 +67,14 @@ pub trait Accounts: Send + Sync + 'static {
     }
 
     /// Whether this is the password of the account. The password is not empty and not prepared. The account may not exist.
-    async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError>;
+    ///
+    /// `share` names the client's network. If checks wait in a queue, the shares must take turns there.
+    async fn verify_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+        share: ShareKey,
+    ) -> Result<bool, StoreError>;
 
     /// Addresses of accounts, in the order of their bytes.
     async fn list(

@@ -19,7 +19,7 @@ use super::cache::{CacheLimits, CredentialCache};
 use super::missed_notices::MissedNotices;
 use super::stored::StoredAccounts;
 use crate::account_providers::key_derivation;
-use crate::overload::{FairPermit, FairSemaphore};
+use crate::overload::{FairPermit, FairSemaphore, ShareKey};
 use crate::storage::{Batch, Pending, Storage};
 
 /// The providers of all domains, behind one credential cache. The methods fail with the error of the provider.
@@ -133,9 +133,10 @@ impl AccountProviders {
         &self,
         address: &BareJid,
         password: &str,
+        share: ShareKey,
     ) -> Result<bool, StoreError> {
         Ok(!password.is_empty()
-            && self.provider_of(address.domain().as_str()).verify_password(address, password).await?)
+            && self.provider_of(address.domain().as_str()).verify_password(address, password, share).await?)
     }
 
     /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
@@ -144,11 +145,12 @@ impl AccountProviders {
         address: &BareJid,
         password: &str,
         iterations: u32,
+        share: ShareKey,
     ) -> Result<(Option<Credentials>, bool), StoreError> {
         let found = self.scram_keys(address).await?;
         let is_right = match self.capabilities(address.domain().as_str()).verifies(found.as_ref()) {
-            true => self.verify_password(address, password).await?,
-            false => key_derivation::is_password(address, password, found.clone(), iterations).await?,
+            true => self.verify_password(address, password, share).await?,
+            false => key_derivation::is_password(password, found.clone(), iterations, share).await?,
         };
         Ok((found, is_right))
     }

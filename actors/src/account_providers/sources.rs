@@ -12,10 +12,13 @@ use muster_proto::sasl::{Credentials, External, Hash, Refusal, Source};
 use muster_proto::store::StoreError;
 
 use super::{AccountProviders, TokenVerifier};
+use crate::overload::ShareKey;
 
 /// A system that manages users, such as an LDAP directory.
 ///
 /// Every method must answer within a limited time. An unavailable source refuses with `TemporaryAuthFailure`, and never answers "no".
+///
+/// `share` names the client's network. If requests wait in a queue, the shares must take turns there.
 #[async_trait]
 pub trait AccountSource: Send + Sync + 'static {
     /// The marker of its accounts.
@@ -27,10 +30,19 @@ pub trait AccountSource: Send + Sync + 'static {
     }
 
     /// The user with this address and this password, which is not empty. `None`: the source has no such user.
-    async fn authenticate(&self, address: &BareJid, password: &str) -> Result<Option<External>, Refusal>;
+    async fn authenticate(
+        &self,
+        address: &BareJid,
+        password: &str,
+        share: ShareKey,
+    ) -> Result<Option<External>, Refusal>;
 
     /// The user with this address, and credentials that hold only the user's SCRAM keys.
-    async fn scram_keys(&self, _address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {
+    async fn scram_keys(
+        &self,
+        _address: &BareJid,
+        _share: ShareKey,
+    ) -> Result<Option<(External, Credentials)>, Refusal> {
         Ok(None)
     }
 

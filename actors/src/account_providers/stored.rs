@@ -13,6 +13,7 @@ use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write};
 use super::sources::common_hashes;
 use super::{AccountSource, Accounts};
 use crate::account_providers::key_derivation;
+use crate::overload::ShareKey;
 use crate::storage::Storage;
 
 /// The accounts in a store: local ones, and those that mirror the users of sources.
@@ -73,9 +74,13 @@ impl Accounts for StoredAccounts {
         records::credentials(address, self.0.query(stored::look_up(address)).await?)
     }
 
-    async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError> {
-        key_derivation::is_password(address, password, self.scram_keys(address).await?, sasl::ITERATIONS)
-            .await
+    async fn verify_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+        share: ShareKey,
+    ) -> Result<bool, StoreError> {
+        key_derivation::is_password(password, self.scram_keys(address).await?, sasl::ITERATIONS, share).await
     }
 
     async fn list(

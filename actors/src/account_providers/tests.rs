@@ -26,7 +26,7 @@ async fn authenticate(
     address: &BareJid,
     password: &str,
 ) -> Result<Option<Credentials>, StoreError> {
-    let (found, is_right) = providers.check_password(address, password, 2).await?;
+    let (found, is_right) = providers.check_password(address, password, 2, DOMAIN.into()).await?;
     Ok(found.filter(|found| is_right && !found.disabled))
 }
 
@@ -44,8 +44,13 @@ impl Accounts for VerifyOnly {
         Ok(self.0.exists(address).await?.map(without_keys))
     }
 
-    async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError> {
-        self.0.verify_password(address, password).await
+    async fn verify_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+        share: ShareKey,
+    ) -> Result<bool, StoreError> {
+        self.0.verify_password(address, password, share).await
     }
 
     async fn list(
@@ -104,8 +109,8 @@ async fn reads_hold(providers: &AccountProviders) {
         assert_eq!(provider.exists(&address).await.unwrap().map(|found| found.disabled), disabled);
         let found = provider.scram_keys(&address).await.unwrap();
         assert_eq!(found.as_ref().map(|found| found.disabled), disabled);
-        assert_eq!(provider.verify_password(&address, "old").await, Ok(disabled.is_some()));
-        assert_eq!(provider.verify_password(&address, "wrong").await, Ok(false));
+        assert_eq!(provider.verify_password(&address, "old", DOMAIN.into()).await, Ok(disabled.is_some()));
+        assert_eq!(provider.verify_password(&address, "wrong", DOMAIN.into()).await, Ok(false));
         for hash in
             Hash::ALL.into_iter().filter(|hash| found.as_ref().is_some_and(|it| it.keys(*hash).is_some()))
         {
@@ -165,7 +170,7 @@ async fn changes_hold(providers: &AccountProviders) {
     assert_eq!(authenticate(providers, &jid("tybalt"), "new").await, Ok(None), "the account stays disabled");
     providers.change(&jid("tybalt"), Change::Disable(false), vec![]).await.unwrap();
     assert!(authenticate(providers, &jid("tybalt"), "new").await.unwrap().is_some());
-    assert_eq!(provider.verify_password(&jid("tybalt"), "old").await, Ok(false));
+    assert_eq!(provider.verify_password(&jid("tybalt"), "old", DOMAIN.into()).await, Ok(false));
 }
 
 #[tokio::test]
@@ -178,7 +183,10 @@ async fn every_provider_keeps_the_contract_with_and_without_the_cache() {
         let (provider, juliet) = (providers.provider_of(DOMAIN), jid("juliet"));
         assert!(matches!(provider.exists(&juliet).await, Err(StoreError::Unavailable(_))));
         assert!(matches!(provider.scram_keys(&juliet).await, Err(StoreError::Unavailable(_))));
-        assert!(matches!(provider.verify_password(&juliet, "old").await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(
+            provider.verify_password(&juliet, "old", DOMAIN.into()).await,
+            Err(StoreError::Unavailable(_))
+        ));
         assert!(matches!(providers.all(DOMAIN).await, Err(StoreError::Unavailable(_))));
     }
 }

@@ -48,10 +48,11 @@ impl Socket {
     fn check_bearer_token(&self, check: BearerCheck, attempt: Option<Attempt>, ctx: &mut Context<Self>) {
         let revision = self.context.providers.cache.revision();
         let context = self.context.clone();
+        let share = self.login_share();
 
         // The check has its own task. Otherwise a client that leaves could stop the creation of its account halfway.
         let verdict = actix_rt::spawn(async move {
-            let verdict = context.accounts().verify_bearer(check, &context.options.load_full()).await;
+            let verdict = context.accounts().verify_bearer(check, &context.options.load_full(), share).await;
             if let Some(mut attempt) = attempt {
                 attempt.is_failure = matches!(verdict.outcome, Err(BearerError::Invalid(_)));
             }

@@ -112,7 +112,8 @@ impl Socket {
         self.note_password_test();
         let host = self.context.accounts();
         let (account, iterations) = (check.account.clone(), self.context.options.load().sasl_iterations);
-        let verdict = async move { host.log_in(&check.account, &check.password, iterations).await };
+        let share = self.login_share();
+        let verdict = async move { host.log_in(&check.account, &check.password, iterations, share).await };
         self.await_verdict(account, verdict, ctx);
     }
 
@@ -120,7 +121,8 @@ impl Socket {
     pub(super) fn claim_account(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         let (host, address) = (self.context.accounts(), account.clone());
         let user = self.login.as_mut().and_then(|login| login.new_user.take());
-        let verdict = async move { host.claim(&address, &*user.ok_or(Failure::NotAuthorized)?).await };
+        let share = self.login_share();
+        let verdict = async move { host.claim(&address, &*user.ok_or(Failure::NotAuthorized)?, share).await };
         self.await_verdict(account, verdict, ctx);
     }
 
@@ -149,7 +151,8 @@ impl Socket {
     pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
         let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
         let address = account.clone();
-        let found = async move { host.with_source_keys(&address).await };
+        let share = self.login_share();
+        let found = async move { host.with_source_keys(&address, share).await };
         self.await_for_client(
             found,
             |_| (),

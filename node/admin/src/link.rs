@@ -225,7 +225,7 @@ impl Linker<'_> {
             }
             name @ (SourceName::Ldap | SourceName::Http) => {
                 let source = find(if name == SourceName::Ldap { Source::Ldap } else { Source::Http });
-                let found = source.ok_or_else(absent)?.scram_keys(jid).await;
+                let found = source.ok_or_else(absent)?.scram_keys(jid, jid.domain().as_str().into()).await;
                 let found = found.map_err(|outage| UserError::SourceUnavailable(outage.reason.into()))?;
                 found.ok_or_else(|| refusal(jid, NO_USER))?.0
             }

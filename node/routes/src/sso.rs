@@ -10,7 +10,7 @@ use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
-use muster_actors::{CodeFlow, System, now};
+use muster_actors::{CodeFlow, ShareKey, System, now};
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::audit;
 use muster_proto::sasl::bearer::BearerError;
@@ -284,8 +284,9 @@ async fn finish(
     let mut attempt = attempt.ok_or_else(|| {
         refuse(StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please wait a minute.")
     })?;
+    let share = ShareKey::of_network(&flow.domain, peer);
     let user = verifier
-        .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref())
+        .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref(), share)
         .await;
     attempt.is_failure = matches!(user, Err(BearerError::Invalid(_)));
     drop(attempt);
@@ -332,7 +333,8 @@ pub(super) async fn begin_session(
         true => Err(BearerError::Invalid("the account is disabled".into())),
         false => Ok(found),
     };
-    let found = system.accounts().admit(user).await.and_then(is_enabled);
+    let share = ShareKey::of_network(user.account.domain().as_str(), peer);
+    let found = system.accounts().admit(user, share).await.and_then(is_enabled);
     audit!(system.options(), origin.site, "OpenID Connect", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
     let found = match found {
         Ok(found) => found,

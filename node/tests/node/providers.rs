@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_actors::Accounts;
+use muster_actors::{Accounts, ShareKey};
 use muster_cli::serve::{Node, Running};
 use muster_config::{Config, Kind};
 use muster_kit::client::Client;
@@ -39,7 +39,7 @@ impl Accounts for Directory {
     }
 
     /// The directory also knows users who have no account here.
-    async fn verify_password(&self, _: &BareJid, password: &str) -> Result<bool, StoreError> {
+    async fn verify_password(&self, _: &BareJid, password: &str, _: ShareKey) -> Result<bool, StoreError> {
         self.answer(password == PASSWORD)
     }
 

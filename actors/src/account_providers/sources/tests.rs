@@ -36,12 +36,16 @@ impl AccountSource for Scripted {
         self.0
     }
 
-    async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+    async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
         self.1.lock().clone()
     }
 
-    async fn scram_keys(&self, address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {
-        Ok(self.authenticate(address, "").await?.map(|user| (user, Credentials::default())))
+    async fn scram_keys(
+        &self,
+        address: &BareJid,
+        share: ShareKey,
+    ) -> Result<Option<(External, Credentials)>, Refusal> {
+        Ok(self.authenticate(address, "", share).await?.map(|user| (user, Credentials::default())))
     }
 }
 
@@ -62,29 +66,29 @@ fn host(kind: Source, options: Options) -> (AccountService, Arc<Scripted>) {
 async fn the_mirror_admits_a_token_only_during_an_outage_of_its_source() {
     let (host, source) = host(Source::Ldap, Options::default());
     let user = |name| Identity { account: jid(name), source: Source::Ldap, id: None, subject: None };
-    host.admit(&user("juliet")).await.unwrap();
+    host.admit(&user("juliet"), DOMAIN.into()).await.unwrap();
 
     source.answer(Err(Failure::TemporaryAuthFailure.into()));
-    host.admit(&user("juliet")).await.unwrap();
-    assert!(matches!(host.admit(&user("romeo")).await, Err(BearerError::Unavailable(_))));
+    host.admit(&user("juliet"), DOMAIN.into()).await.unwrap();
+    assert!(matches!(host.admit(&user("romeo"), DOMAIN.into()).await, Err(BearerError::Unavailable(_))));
 
     source.answer(Ok(None));
-    assert!(matches!(host.admit(&user("juliet")).await, Err(BearerError::Invalid(_))));
+    assert!(matches!(host.admit(&user("juliet"), DOMAIN.into()).await, Err(BearerError::Invalid(_))));
 
     host.write(vec![Write::SetField(mirror::SYNC_STATE.key(DOMAIN), mirror::HOLD.into(), vec![1])])
         .await
         .unwrap();
     source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
-    assert!(matches!(host.admit(&user("juliet")).await, Err(BearerError::Unavailable(_))));
+    assert!(matches!(host.admit(&user("juliet"), DOMAIN.into()).await, Err(BearerError::Unavailable(_))));
 }
 
 #[tokio::test]
 async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
     let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
-    let old = host.log_in(&juliet, "old", 2).await.unwrap();
+    let old = host.log_in(&juliet, "old", 2, DOMAIN.into()).await.unwrap();
     let changed = External { password_changed: 7, modified: 7, ..External::new(Source::Ldap, "first") };
     source.answer(Ok(Some(changed.clone())));
-    let new = host.log_in(&juliet, "new", 2).await.unwrap();
+    let new = host.log_in(&juliet, "new", 2, DOMAIN.into()).await.unwrap();
     assert_ne!(old.fingerprint(), new.fingerprint());
 
     let synchronised = mirror::apply(&host, &juliet, &External { modified: 8, ..changed }).await;
@@ -97,15 +101,15 @@ async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
 async fn a_new_user_gets_an_account_only_after_a_proof_that_is_still_valid() {
     let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
     let owner = async || mirror::read(&host, &juliet).await.unwrap().and_then(|found| found.external);
-    let first = host.with_source_keys(&juliet).await.unwrap().1.unwrap();
+    let first = host.with_source_keys(&juliet, DOMAIN.into()).await.unwrap().1.unwrap();
     assert_eq!(owner().await, None);
-    host.claim(&juliet, &first).await.unwrap();
+    host.claim(&juliet, &first, DOMAIN.into()).await.unwrap();
 
     source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
-    let second = host.with_source_keys(&juliet).await.unwrap().1.unwrap();
-    assert!(host.claim(&juliet, &first).await.is_err());
+    let second = host.with_source_keys(&juliet, DOMAIN.into()).await.unwrap().1.unwrap();
+    assert!(host.claim(&juliet, &first, DOMAIN.into()).await.is_err());
     source.answer(Ok(Some(External { password_changed: 1, ..second.clone() })));
-    assert!(host.claim(&juliet, &second).await.is_err());
+    assert!(host.claim(&juliet, &second, DOMAIN.into()).await.is_err());
     assert_eq!(owner().await, Some(first));
 }
 
@@ -125,10 +129,14 @@ async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
         let (host, _) = host(kind, options);
         let unclaimed = Credentials::default().mirroring(&External::new(Source::Ldap, ""));
         host.change(&jid("imported"), Change::Mirror(&unclaimed, None), vec![]).await.unwrap();
-        host.log_in(&jid("juliet"), "secret", 2).await.unwrap();
+        host.log_in(&jid("juliet"), "secret", 2, DOMAIN.into()).await.unwrap();
         for name in ["root", "viewer", "neighbour", "lord", "abuse", "imported"] {
             let refusal = Failure::NotAuthorized.because(AccountError::HasRole.to_string());
-            assert_eq!(host.log_in(&jid(name), "secret", 2).await, Err(refusal), "{kind:?} {name}");
+            assert_eq!(
+                host.log_in(&jid(name), "secret", 2, DOMAIN.into()).await,
+                Err(refusal),
+                "{kind:?} {name}"
+            );
         }
     }
 }
@@ -141,7 +149,7 @@ async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
     let admits = async |name, subject: Option<&str>| {
         let user =
             Identity { account: jid(name), source: Source::Http, id: None, subject: subject.map(Into::into) };
-        host.admit(&user).await.is_ok()
+        host.admit(&user, DOMAIN.into()).await.is_ok()
     };
     assert!(admits("lord", Some("1")).await && admits("lady", None).await);
     let domain = Domain {
@@ -166,7 +174,7 @@ impl AccountSource for Silent {
         Source::Ldap
     }
 
-    async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+    async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
         let _open = self.0.subscribe();
         std::future::pending().await
     }

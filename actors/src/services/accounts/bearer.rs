@@ -7,23 +7,29 @@ use muster_proto::sasl::{Credentials, Failure};
 use muster_proto::site::Location;
 
 use super::AccountService;
+use crate::overload::ShareKey;
 
 impl AccountService {
     /// Checks a token, and finds or creates its account, unless the account has another home.
-    pub(crate) async fn verify_bearer(&self, check: BearerCheck, options: &Options) -> BearerVerdict {
+    pub(crate) async fn verify_bearer(
+        &self,
+        check: BearerCheck,
+        options: &Options,
+        share: ShareKey,
+    ) -> BearerVerdict {
         let sources = self.providers.sources(&check.domain);
         let outcome = async {
             let verifier = sources.iter().find_map(|source| source.token_verifier());
             let verifier = verifier.filter(|_| !check.token.is_empty());
             let verifier = verifier.ok_or_else(|| BearerError::Invalid("the client sent no token".into()))?;
-            let user = verifier.verify(&check.token).await?;
+            let user = verifier.verify(&check.token, share).await?;
             if check.account.is_some_and(|named| named != user.account) {
                 return Err(BearerError::Invalid("the token is for another account".into()));
             }
             if options.location(&user.account) != Location::Here {
                 return Err(BearerError::OtherHome(user.account));
             }
-            let found = self.admit(&user).await?;
+            let found = self.admit(&user, share).await?;
             Ok((user.account, found))
         };
         BearerVerdict { outcome: outcome.await, discovery_url: self.providers.discovery_url(&check.domain) }
@@ -34,11 +40,13 @@ impl AccountService {
     ///
     /// # Errors
     /// The directory has no such user, or the mirror cannot be updated. See also [`single_sign_on::admit`].
-    pub async fn admit(&self, user: &Identity) -> Result<Credentials, BearerError> {
+    pub async fn admit(&self, user: &Identity, share: ShareKey) -> Result<Credentials, BearerError> {
         if user.id.is_none() {
-            self.confirm(&user.account, user.source).await.map_err(|refusal| match refusal.failure {
-                Failure::TemporaryAuthFailure => BearerError::Unavailable(refusal.reason.into()),
-                _ => BearerError::Invalid(refusal.reason.into()),
+            self.confirm(&user.account, user.source, share).await.map_err(|refusal| {
+                match refusal.failure {
+                    Failure::TemporaryAuthFailure => BearerError::Unavailable(refusal.reason.into()),
+                    _ => BearerError::Invalid(refusal.reason.into()),
+                }
             })?;
         }
         single_sign_on::admit(self, user).await

@@ -25,9 +25,10 @@ impl AccountService {
         lifetime: Option<Duration>,
     ) -> Result<String, AccountError> {
         // The password needs the salts of the source's keys. During an outage it gets others, and then works only with PLAIN.
-        let complete = match self.providers.capabilities(address.domain().as_str()).scram {
+        let domain = address.domain().as_str();
+        let complete = match self.providers.capabilities(domain).scram {
             [] => None,
-            _ => self.with_source_keys(address).await.ok().and_then(|(found, _)| found),
+            _ => self.with_source_keys(address, domain.into()).await.ok().and_then(|(found, _)| found),
         };
         let (options, now) = (self.options(), self.now());
         let found = complete.as_ref().unwrap_or(seen);

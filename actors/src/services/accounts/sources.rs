@@ -6,6 +6,7 @@ use muster_proto::sasl::{Credentials, External, Failure, NO_ACCOUNT, Refusal, So
 
 use super::{AccountService, Process};
 use crate::account_providers::key_derivation::while_active;
+use crate::overload::ShareKey;
 
 fn name_is_taken() -> Refusal {
     Failure::NotAuthorized.because("another account has this name")
@@ -15,6 +16,7 @@ impl AccountService {
     /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
     ///
     /// An unknown account of a domain without sources costs `iterations` of PBKDF2. The caller may cancel the check at any time.
+    /// The check waits for the turn of `share`, which is usually [`ShareKey::of_network`].
     ///
     /// # Errors
     /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
@@ -23,8 +25,9 @@ impl AccountService {
         address: &BareJid,
         password: &str,
         iterations: u32,
+        share: ShareKey,
     ) -> Result<Credentials, Refusal> {
-        let check = self.check_password(address, password, iterations);
+        let check = self.check_password(address, password, iterations, share);
         while_active(self.options(), address.domain().as_str(), check).await?
     }
 
@@ -33,18 +36,19 @@ impl AccountService {
         address: &BareJid,
         password: &str,
         iterations: u32,
+        share: ShareKey,
     ) -> Result<Credentials, Refusal> {
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
         if sources.is_empty() || password.is_empty() {
-            return match self.providers.check_password(address, password, iterations).await? {
+            return match self.providers.check_password(address, password, iterations, share).await? {
                 (Some(found), true) => Ok(found),
                 (Some(_), false) => Err(Failure::NotAuthorized.into()),
                 (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
             };
         }
         for source in sources {
-            if let Some(external) = source.authenticate(address, password).await? {
+            if let Some(external) = source.authenticate(address, password, share).await? {
                 return self.mirrored(address, &external, found).await?.ok_or_else(name_is_taken);
             }
         }
@@ -58,11 +62,12 @@ impl AccountService {
     pub(crate) async fn with_source_keys(
         &self,
         address: &BareJid,
+        share: ShareKey,
     ) -> Result<(Option<Credentials>, Option<External>), Refusal> {
         let found = self.providers.scram_keys(address).await?;
         for source in self.providers.sources_of(address, found.as_ref()) {
             if let Some((external, Credentials { sha1, sha256, sha512, .. })) =
-                source.scram_keys(address).await?
+                source.scram_keys(address, share).await?
             {
                 let known = found.as_ref().and_then(|found| found.external.as_ref());
                 let (account, new_user) = if known.is_some_and(|known| known.id == external.id) {
@@ -84,10 +89,15 @@ impl AccountService {
 
     /// Creates the account of a user who has proved the keys of [`Self::with_source_keys`].
     /// The source is asked again, because a client can delay its proof until the user has lost the name or the password.
-    pub(crate) async fn claim(&self, address: &BareJid, user: &External) -> Result<Credentials, Refusal> {
+    pub(crate) async fn claim(
+        &self,
+        address: &BareJid,
+        user: &External,
+        share: ShareKey,
+    ) -> Result<Credentials, Refusal> {
         let sources = self.providers.sources_of(address, None);
         let source = sources.iter().find(|source| source.kind() == user.source).ok_or_else(name_is_taken)?;
-        match source.scram_keys(address).await? {
+        match source.scram_keys(address, share).await? {
             Some((now, _)) if (&now.id, now.password_changed) == (&user.id, user.password_changed) => {
                 self.mirrored(address, &now, None).await?.ok_or_else(name_is_taken)
             }
@@ -96,14 +106,19 @@ impl AccountService {
     }
 
     /// Makes the account agree with the user who has its name in a source now. An outage of that source leaves a mirror as it is.
-    pub(crate) async fn confirm(&self, address: &BareJid, kind: Source) -> Result<(), Refusal> {
+    pub(crate) async fn confirm(
+        &self,
+        address: &BareJid,
+        kind: Source,
+        share: ShareKey,
+    ) -> Result<(), Refusal> {
         let found = self.providers.scram_keys(address).await?;
         let sources = self.providers.sources_of(address, found.as_ref());
         // The caller refuses a local account, and that of another source.
         let Some(source) = sources.iter().find(|source| source.kind() == kind) else { return Ok(()) };
         let known = found.as_ref().and_then(|found| found.external.as_ref());
         let is_mirrored = known.is_some_and(|known| !known.is_unclaimed());
-        match source.scram_keys(address).await {
+        match source.scram_keys(address, share).await {
             Ok(Some((external, _))) => {
                 self.mirrored(address, &external, found).await?.map(drop).ok_or_else(name_is_taken)
             }

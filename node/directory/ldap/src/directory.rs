@@ -8,8 +8,6 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use jid::BareJid;
 use ldap3::{Scope, ldap_escape};
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use crate::connection::{self, Page, Search};
 use crate::message::LOGIN_BYTES_MAX;
@@ -17,12 +15,10 @@ use crate::server::{Bind, Operation, Server};
 use crate::settings::server_url;
 use crate::{Error, Malformed, Reader, Refusal, Settings, User};
 
-// queue: LDAP queries of logins | {WAITING_MAX}; `timeout_seconds` of waiting | FIFO | the next server after {HEDGE_DELAY} | The login gets `temporary-auth-failure`. A client that leaves cancels its query.
+// queue: Attempts of an LDAP query | one for each server | failed servers last | the next server after {HEDGE_DELAY} | The login gets `temporary-auth-failure`.
 
 /// A server that has not answered after this time is no longer the only one that is asked.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of queries that wait for one directory.
-const WAITING_MAX: usize = 4096;
 /// The maximum number of entries that the search for one name reads.
 const MATCHES_MAX: usize = 16;
 
@@ -59,12 +55,12 @@ pub enum Unusable {
 }
 
 /// The client for the directory of one domain. It connects at its first use, and needs a Tokio runtime from then on.
+///
+/// The caller should run at most `connections_max` searches and as many binds at once, and queue the others.
+/// Here the wait for a connection counts as a delay of the server.
 pub struct Directory {
     pub(crate) settings: Arc<Settings>,
     pub(crate) servers: Vec<Arc<Server>>,
-    waiting: Semaphore,
-    /// The permits of running queries: for searches, and for binds.
-    running: [Semaphore; 2],
     monitors: Once,
 }
 
@@ -81,14 +77,18 @@ impl Directory {
         let urls = settings.urls.iter().filter_map(|url| server_url(url));
         let servers =
             urls.map(|url| Arc::new(Server::new(domain, url, settings.clone(), tls.clone()))).collect();
-        let (waiting, running) =
-            (Semaphore::new(WAITING_MAX), [settings.connections_max; 2].map(Semaphore::new));
-        Ok(Self { settings, servers, waiting, running, monitors: Once::new() })
+        Ok(Self { settings, servers, monitors: Once::new() })
     }
 
     /// The settings, completed by the preset.
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// The time for which a query may wait in the caller's queue.
+    pub fn wait_max(&self) -> Duration {
+        // A server can be back before a probe has noticed it. Then the queue advances within the shorter time.
+        if self.servers.iter().any(|it| it.is_up()) { self.settings.timeout() } else { HEDGE_DELAY }
     }
 
     /// Probes all servers in the background until the directory is dropped. Only the first call in a runtime has an effect.
@@ -179,23 +179,7 @@ impl Directory {
     }
 
     async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
-        self.in_turn(O::BINDS, |index| self.servers[index].run(operation)).await
-    }
-
-    /// Waits for a free connection, and then asks the servers. The wait has its own time limit, and is no failure of a server.
-    /// Otherwise a long queue would close working connections, and send each query to all servers.
-    async fn in_turn<T, F>(&self, binds: bool, ask: impl Fn(usize) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Error>>,
-    {
-        let _waiting = self.waiting.try_acquire().map_err(|_| Error::Busy)?;
-        // A server can be back before a probe has noticed it. Then permits become free within the shorter time.
-        let wait_max =
-            || if self.servers.iter().any(|it| it.is_up()) { self.settings.timeout() } else { HEDGE_DELAY };
-        let since = Instant::now();
-        let turn = tokio::time::timeout(wait_max(), self.running[usize::from(binds)].acquire()).await;
-        let _turn = turn.ok().filter(|_| since.elapsed() <= wait_max()).ok_or(Error::Busy)?;
-        self.first_answer(ask).await
+        self.first_answer(|index| self.servers[index].run(operation)).await
     }
 
     /// Asks the servers in order, those that have failed last. The next one is asked after a failure, or after [`HEDGE_DELAY`].
@@ -229,32 +213,5 @@ impl Directory {
                 Err(_) => {}
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_long_queue_fails_no_server_and_sends_each_query_once() {
-        let urls = vec!["ldap://a.test".into(), "ldap://b.test".into()];
-        let settings = Settings { urls, base: "dc=test".into(), plaintext: true, ..Settings::default() };
-        let directory = Directory::new("example.org", &settings).unwrap();
-        let (pools, sent) = ([settings.connections_max; 2].map(Semaphore::new), Cell::new(0));
-        let ask = async |index: usize| {
-            let _connection = pools[index].acquire().await;
-            sent.set(sent.get() + 1);
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            Ok(index)
-        };
-        let results = join_all((0..1_000).map(|_| directory.in_turn(false, &ask))).await;
-        // Each connection begins 17 queries in five seconds.
-        let (answered, refused) = results.split_at(17 * settings.connections_max);
-        assert!(answered.iter().all(|it| *it == Ok(0)) && refused.iter().all(|it| *it == Err(Error::Busy)));
-        assert_eq!(sent.get(), answered.len());
-        assert!(directory.servers.iter().all(|server| server.is_up()));
     }
 }

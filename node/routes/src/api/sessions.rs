@@ -6,7 +6,7 @@ use actix_web::web::{Data, Json, ReqData};
 use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
-use muster_actors::{System, now};
+use muster_actors::{ShareKey, System, now};
 use muster_proto::audit;
 use muster_proto::authorization::Target;
 use muster_proto::sasl::{Credentials, Failure, NO_ACCOUNT, Refusal};
@@ -213,7 +213,8 @@ pub(crate) async fn authenticate(
         record(RATE_LIMITED, false);
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
-    let checked = system.accounts().log_in(account, password, system.iterations()).await;
+    let share = ShareKey::of_network(account.domain().as_str(), peer);
+    let checked = system.accounts().log_in(account, password, system.iterations(), share).await;
     if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason, .. }) = &checked {
         record(reason, false);
         counted.is_failure = false;

@@ -100,6 +100,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use jid::BareJid;
+    use muster_actors::ShareKey;
     use muster_actors::storage::Memory;
     use muster_proto::sasl::{External, Source};
 
@@ -114,7 +115,7 @@ mod tests {
             Source::Http
         }
 
-        async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+        async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
             Ok(None)
         }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_actors::{AccountSource, key_derivation};
+use muster_actors::{AccountSource, ShareKey, key_derivation};
 use muster_proto::sasl::{self, Credentials, External, Failure, Hash, Refusal, Source};
 
 use super::NO_ID;
@@ -31,6 +31,7 @@ impl HttpSource {
         method: &str,
         address: &BareJid,
         password: Option<&str>,
+        share: ShareKey,
     ) -> Result<Response, Refusal> {
         let Http { url, user, secret_file, password_in_url, .. } = &self.settings;
         let name = address.node().map(|node| node.as_str()).unwrap_or_default();
@@ -42,7 +43,7 @@ impl HttpSource {
         let secret = secret_file.as_ref().map(secret_text).transpose().map_err(unavailable)?;
         let authorization =
             secret.map(|it| user.as_ref().map_or_else(|| format!("Bearer {it}"), |user| basic(user, &it)));
-        let request = Request { url: &url, form: body, authorization: authorization.as_deref() };
+        let request = Request { url: &url, form: body, authorization: authorization.as_deref(), share };
         self.client.send(request).await.map_err(unavailable)
     }
 
@@ -52,8 +53,9 @@ impl HttpSource {
         method: &str,
         address: &BareJid,
         password: Option<&str>,
+        share: ShareKey,
     ) -> Result<Option<External>, Refusal> {
-        let response = self.call(method, address, password).await?;
+        let response = self.call(method, address, password, share).await?;
         let words: Vec<_> = response.body.split_whitespace().take(3).collect();
         let password_changed = match (response.status, words.as_slice()) {
             (200, ["false"]) => return Ok(None),
@@ -89,33 +91,40 @@ impl AccountSource for HttpSource {
         Some(Duration::from_secs(self.settings.check_seconds)).filter(|interval| !interval.is_zero())
     }
 
-    async fn authenticate(&self, address: &BareJid, password: &str) -> Result<Option<External>, Refusal> {
+    async fn authenticate(
+        &self,
+        address: &BareJid,
+        password: &str,
+        share: ShareKey,
+    ) -> Result<Option<External>, Refusal> {
         let user = if self.settings.scram.is_empty() {
-            self.ask("check_password", address, Some(password)).await?
+            self.ask("check_password", address, Some(password), share).await?
         } else {
-            let Some((user, keys)) = self.scram_keys(address).await? else { return Ok(None) };
-            key_derivation::is_password(address, password, Some(keys), sasl::ITERATIONS)
-                .await?
-                .then_some(user)
+            let Some((user, keys)) = self.scram_keys(address, share).await? else { return Ok(None) };
+            key_derivation::is_password(password, Some(keys), sasl::ITERATIONS, share).await?.then_some(user)
         };
         user.map(Some).ok_or_else(|| {
             Failure::NotAuthorized.because("the account service refuses the name or the password")
         })
     }
 
-    async fn scram_keys(&self, address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {
-        let Some(user) = self.ask("user_exists", address, None).await? else { return Ok(None) };
+    async fn scram_keys(
+        &self,
+        address: &BareJid,
+        share: ShareKey,
+    ) -> Result<Option<(External, Credentials)>, Refusal> {
+        let Some(user) = self.ask("user_exists", address, None, share).await? else { return Ok(None) };
         if self.settings.scram.is_empty() {
             return Ok(Some((user, Credentials::default())));
         }
-        let response = self.call("get_password", address, None).await?;
+        let response = self.call("get_password", address, None, share).await?;
         let keys =
             Some(read_keys(response.body.trim())).filter(|keys| response.status == 200 && keys.has_keys());
         Ok(Some((user, keys.ok_or_else(|| self.unexpected("get_password", &response))?)))
     }
 
     async fn has_user(&self, address: &BareJid) -> Result<bool, Refusal> {
-        Ok(self.ask("user_exists", address, None).await?.is_some())
+        Ok(self.ask("user_exists", address, None, address.domain().as_str().into()).await?.is_some())
     }
 }
 

@@ -66,9 +66,9 @@ pub(crate) fn sources(
     let mut sources = Vec::<Arc<dyn AccountSource>>::new();
     if let Some(settings) = &settings.ldap {
         let directory = muster_ldap::Directory::new(domain, settings);
-        sources.push(Arc::new(ldap::LdapSource::new(
-            directory.map_err(|error| failed("ldap", error.to_string()))?,
-        )));
+        let directory = directory.map_err(|error| failed("ldap", error.to_string()))?;
+        directory.monitor();
+        sources.push(Arc::new(ldap::LdapSource::new(directory)));
     }
     if let Some(settings) = &settings.http {
         sources.push(Arc::new(http::HttpSource::new(settings)));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http1::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use muster_actors::ShareKey;
 use muster_config::SecretSource;
 use muster_metrics::Outage;
 use muster_proto::federation::Federation;
@@ -33,6 +34,8 @@ pub(super) struct Request<'a> {
     pub(super) form: Option<&'a [(&'a str, &'a str)]>,
     /// The value of the header `Authorization`.
     pub(super) authorization: Option<&'a str>,
+    /// The share for whose turn the request waits. Documents that all logins need have the default.
+    pub(super) share: ShareKey,
 }
 
 /// A response whose status is below 500.
@@ -118,7 +121,7 @@ impl WebClient {
             head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
         let body = request.form.map(form).unwrap_or_default();
-        let (head, body) = self.client.exchange(head, body.into()).await?.into_parts();
+        let (head, body) = self.client.exchange_for(request.share, head, body.into()).await?.into_parts();
         Ok(Response {
             status: head.status.as_u16(),
             body: String::from_utf8(body).map_err(io::Error::other)?,

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use http1::request::Builder;
 use http1::{Method, Response, Uri};
-use muster_actors::json;
+use muster_actors::{FairSemaphore, ShareKey, json};
 use muster_proto::federation::Federation;
 use openssl::x509::X509;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use ureq::config::{Config, ConfigBuilder};
 use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
@@ -31,7 +31,7 @@ use ureq::{Agent, AsSendBody, Body, SendBody};
 use overhead::Counted;
 pub(crate) use signature::signed_post;
 
-// queue: Requests to account services, OpenID providers and ACME | `requests_max` at once; one timeout of waiting | FIFO | once after a closed connection | The request fails unsent.
+// queue: Requests to account services, OpenID providers and ACME | `requests_max` at once; one timeout of waiting | FIFO, the networks of clients in turn | once after a closed connection | The request fails unsent.
 
 /// The size of the status line and the headers of a response.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -60,7 +60,7 @@ pub struct HttpClient {
     agent: Agent,
     /// The agent for other hosts. `None`: they are refused.
     other_hosts: Option<Agent>,
-    permits: Arc<Semaphore>,
+    permits: Arc<FairSemaphore>,
     limits: Limits,
 }
 
@@ -98,7 +98,7 @@ impl HttpClient {
             host,
             agent,
             other_hosts: None,
-            permits: Arc::new(Semaphore::new(limits.requests_max)),
+            permits: Arc::new(FairSemaphore::new(limits.requests_max, limits.requests_max)),
             limits,
         }
     }
@@ -115,12 +115,22 @@ impl HttpClient {
     ///
     /// The request is repeated once if the service closes the connection, which it can do to an idle connection at any time.
     pub(crate) async fn exchange(&self, request: Builder, body: Vec<u8>) -> io::Result<Response<Vec<u8>>> {
+        self.exchange_for(ShareKey::default(), request, body).await
+    }
+
+    /// Like [`Self::exchange`]. Waiting requests of different shares take turns.
+    pub(crate) async fn exchange_for(
+        &self,
+        share: ShareKey,
+        request: Builder,
+        body: Vec<u8>,
+    ) -> io::Result<Response<Vec<u8>>> {
         let (head, ()) = request.body(()).map_err(io::Error::other)?.into_parts();
         let attempt = move |client: &Self| {
             let request = Builder::new().method(&head.method).uri(&head.uri);
             client.fetch(head.headers.iter().fold(request, |it, (name, value)| it.header(name, value)), &body)
         };
-        self.spawn(move |client| match attempt(client) {
+        self.spawn_for(share, move |client| match attempt(client) {
             Err(error) if is_closed(error.kind()) => attempt(client),
             response => response,
         })
@@ -133,10 +143,19 @@ impl HttpClient {
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        self.spawn_for(ShareKey::default(), work).await
+    }
+
+    /// Like [`Self::spawn`]. Waiting requests of different shares take turns.
+    async fn spawn_for<T: Send + 'static>(
+        &self,
+        share: ShareKey,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let time_max = self.limits.time_max;
-        let permit = timeout(time_max, self.permits.clone().acquire_owned()).await;
-        let permit =
-            permit.ok().and_then(Result::ok).ok_or_else(|| io::Error::other("too many requests wait"))?;
+        let permit = timeout(time_max, self.permits.acquire(share)).await;
+        let permit = permit.map_err(|_| io::Error::other("too many requests wait"))?;
+
         let (client, (sender, result)) = (self.clone(), oneshot::channel());
         // A thread of its own neither delays the end of the node, nor takes a blocking thread of the runtime.
         let thread = std::thread::Builder::new().name("http-client".into());
@@ -147,8 +166,8 @@ impl HttpClient {
 
     /// Runs blocking requests on a shared thread. It fails at once if [`Limits::requests_max`] threads wait already.
     pub(crate) fn try_run<T>(&self, work: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
-        let _permit =
-            self.permits.try_acquire().map_err(|_| io::Error::other("too many requests are open"))?;
+        let permit = self.permits.try_acquire(ShareKey::default());
+        let _permit = permit.ok_or_else(|| io::Error::other("too many requests are open"))?;
         work(self)
     }
 

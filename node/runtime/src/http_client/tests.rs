@@ -118,11 +118,28 @@ fn fuzz_answers_of_a_web_service() {
 #[tokio::test(start_paused = true)]
 async fn the_wait_for_a_thread_does_not_shorten_the_time_of_a_request() {
     let (client, (finish, finished)) = (HttpClient::new("http://a", None, LIMITS), mpsc::channel::<()>());
-    let (busy, almost) = (client.permits.clone().try_acquire_owned(), LIMITS.time_max * 9 / 10);
+    let (busy, almost) = (client.permits.try_acquire(ShareKey::default()), LIMITS.time_max * 9 / 10);
     let mut request = Box::pin(client.spawn(move |_| Ok(finished.recv())));
     assert!(timeout(almost, &mut request).await.is_err());
     drop(busy);
     assert!(timeout(almost, &mut request).await.is_err(), "the request is still open");
     assert_eq!(client.spawn(|_| Ok(())).await.unwrap_err().to_string(), "too many requests wait");
     drop(finish);
+}
+
+#[tokio::test]
+async fn networks_take_turns_in_the_wait_for_a_thread() {
+    let client = HttpClient::new("http://a", None, LIMITS);
+    let busy = client.permits.try_acquire(ShareKey::default());
+
+    let mut requests = [1_u8, 1, 2].map(|network| {
+        let share = ShareKey::of_network("capulet.lit", std::net::IpAddr::from([10, 0, network, 1]));
+        Box::pin(client.spawn_for(share, |_| Ok(())))
+    });
+    assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
+
+    // The second request is not polled again, so it would keep the only permit.
+    drop(busy);
+    (&mut requests[0]).await.unwrap();
+    (&mut requests[2]).await.unwrap();
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jid::BareJid;
 use jsonwebtoken::Header;
-use muster_actors::{AccountSource, CodeFlow, TokenVerifier};
+use muster_actors::{AccountSource, CodeFlow, ShareKey, TokenVerifier};
 use muster_config::SecretSource;
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::federation::Federation;
@@ -92,7 +92,7 @@ impl AccountSource for TokenSource {
         self.has_scram
     }
 
-    async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+    async fn authenticate(&self, _: &BareJid, _: &str, _: ShareKey) -> Result<Option<External>, Refusal> {
         match self.directory {
             Some(_) => Ok(None),
             None => Err(Failure::NotAuthorized
@@ -115,13 +115,13 @@ impl TokenVerifier for TokenSource {
         self.oidc.as_ref().map(OpenIdProvider::discovery_url)
     }
 
-    async fn verify(&self, token: &str) -> Result<Identity, BearerError> {
+    async fn verify(&self, token: &str, share: ShareKey) -> Result<Identity, BearerError> {
         if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(invalid("the token is malformed"));
         }
         let is_of_provider = self.oidc.as_ref().is_some_and(|oidc| oidc.may_have_issued(token));
         let Some(jwt) = self.jwt.as_ref().filter(|_| !is_of_provider) else {
-            return Ok(self.user_of_provider(self.provider()?.verify(token, &self.domain).await?));
+            return Ok(self.user_of_provider(self.provider()?.verify(token, &self.domain, share).await?));
         };
         let (account, subject) = jwt.verify(token, &self.domain).await?;
         Ok(match self.directory {
@@ -140,8 +140,9 @@ impl TokenVerifier for TokenSource {
         flow: &CodeFlow,
         code: &str,
         issuer: Option<&str>,
+        share: ShareKey,
     ) -> Result<Identity, BearerError> {
-        Ok(self.user_of_provider(self.provider()?.redeem(flow, (code, issuer), &self.domain).await?))
+        Ok(self.user_of_provider(self.provider()?.redeem(flow, (code, issuer), &self.domain, share).await?))
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
-use muster_actors::{CodeFlow, now};
+use muster_actors::{CodeFlow, ShareKey, now};
 use muster_proto::federation::Federation;
 use muster_proto::sasl::bearer::BearerError::{self, Unavailable};
 use muster_proto::sasl::bearer::is_jwt;
@@ -96,7 +96,12 @@ impl OpenIdProvider {
     }
 
     /// The user of an access token.
-    pub(super) async fn verify(&self, token: &str, domain: &str) -> Result<User, BearerError> {
+    pub(super) async fn verify(
+        &self,
+        token: &str,
+        domain: &str,
+        share: ShareKey,
+    ) -> Result<User, BearerError> {
         let Oidc { issuer, client_id, audience, required_scope, .. } = &self.settings;
         let audience = audience.as_deref().unwrap_or(client_id);
         let header = is_jwt(token).then(|| keys::header(token)).transpose()?;
@@ -106,10 +111,10 @@ impl OpenIdProvider {
                 let expected = Expected { issuer: Some(issuer), audience: Some(audience) };
                 self.published.verify(&self.client, &metadata.jwks_uri, token, header, expected).await?
             }
-            None => self.introspect(&metadata, token, audience).await?,
+            None => self.introspect(&metadata, token, audience, share).await?,
         };
         claims.check_access(header.as_ref(), required_scope.as_deref())?;
-        self.user(&metadata, &claims, token, domain).await
+        self.user(&metadata, &claims, token, domain, share).await
     }
 
     /// Asks the provider about an opaque token (RFC 7662).
@@ -118,13 +123,15 @@ impl OpenIdProvider {
         metadata: &Metadata,
         token: &str,
         audience: &str,
+        share: ShareKey,
     ) -> Result<Claims, BearerError> {
         let url =
             metadata.introspection_endpoint.as_ref().filter(|_| self.settings.client_secret_file.is_some());
         let url = url.ok_or_else(|| {
             invalid("an opaque token needs client_secret_file and a provider with introspection")
         })?;
-        let response = self.post(url, &[("token", token), ("token_type_hint", "access_token")]).await?;
+        let response =
+            self.post(url, &[("token", token), ("token_type_hint", "access_token")], share).await?;
         let claims: Claims = response.json("the introspection of a token").map_err(Unavailable)?;
         let time = |name: &str| claims.0.get(name).and_then(|seconds| seconds.as_u64());
         let seconds = now().0 / 1_000;
@@ -144,14 +151,14 @@ impl OpenIdProvider {
     }
 
     /// Sends a form with the credentials of the client (RFC 6749 §2.3.1).
-    async fn post(&self, url: &str, form: &[(&str, &str)]) -> Result<Response, BearerError> {
+    async fn post(&self, url: &str, form: &[(&str, &str)], share: ShareKey) -> Result<Response, BearerError> {
         let Oidc { client_id, client_secret_file, .. } = &self.settings;
         let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
         let secret = client_secret_file.as_ref().map(secret_text).transpose().map_err(Unavailable)?;
         let authorization = secret.map(|secret| basic(&encoded(client_id), &encoded(&secret)));
         let public = authorization.is_none().then_some(("client_id", client_id.as_str()));
         let form: Vec<_> = form.iter().copied().chain(public).collect();
-        let request = Request { url, form: Some(&form), authorization: authorization.as_deref() };
+        let request = Request { url, form: Some(&form), authorization: authorization.as_deref(), share };
         match self.client.send(request).await.map_err(Unavailable)? {
             Response { status: 401, .. } => {
                 self.client.count_unusable();
@@ -168,6 +175,7 @@ impl OpenIdProvider {
         claims: &Claims,
         token: &str,
         domain: &str,
+        share: ShareKey,
     ) -> Result<User, BearerError> {
         let Oidc { name_claim, .. } = &self.settings;
         let subject = claims.subject()?.ok_or_else(|| invalid("the token lacks the claim sub"))?;
@@ -176,7 +184,7 @@ impl OpenIdProvider {
             None => claims.account(name_claim, domain)?,
             Some(url) => {
                 let authorization = format!("Bearer {token}");
-                let request = Request { url, form: None, authorization: Some(&authorization) };
+                let request = Request { url, form: None, authorization: Some(&authorization), share };
                 let response = self.client.send(request).await.map_err(Unavailable)?;
                 let info =
                     response.json::<Claims>("UserInfo").ok().filter(|it| it.text("sub") == Some(&subject));
@@ -210,6 +218,7 @@ impl OpenIdProvider {
         flow: &CodeFlow,
         (code, responder): (&str, Option<&str>),
         domain: &str,
+        share: ShareKey,
     ) -> Result<User, BearerError> {
         let Oidc { issuer, client_id, .. } = &self.settings;
         if responder.is_some_and(|responder| responder != issuer) {
@@ -226,7 +235,8 @@ impl OpenIdProvider {
             ("redirect_uri", &flow.redirect_uri),
             ("code_verifier", &flow.code_verifier),
         ];
-        let tokens: Tokens = self.post(url, &form).await?.json("the tokens of a code").map_err(invalid)?;
+        let tokens: Tokens =
+            self.post(url, &form, share).await?.json("the tokens of a code").map_err(invalid)?;
         let header = keys::header(&tokens.id_token)?;
         let expected = Expected { issuer: Some(issuer), audience: Some(client_id) };
         let claims = self
@@ -244,6 +254,6 @@ impl OpenIdProvider {
         if claims.is_marked_for_access(Some(&header)) == Some(true) {
             return Err(invalid("the provider sent an access token in place of an ID token"));
         }
-        self.user(&metadata, &claims, &tokens.access_token, domain).await
+        self.user(&metadata, &claims, &tokens.access_token, domain, share).await
     }
 }

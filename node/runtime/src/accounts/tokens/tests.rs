@@ -143,8 +143,12 @@ async fn a_discovery_document_cannot_name_another_private_host() {
     provider.publish("/.well-known/openid-configuration", json!({"issuer": provider.url, "jwks_uri": keys}));
     provider.publish("/keys", json!({"keys": [jwk]}));
     let token = sign(&json!({"alg": "EdDSA", "kid": "a"}), &provider.claims(json!({})), &key);
-    let result =
-        provider.source("preferred_username").provider().unwrap().verify(&token, "capulet.lit").await;
+    let result = provider
+        .source("preferred_username")
+        .provider()
+        .unwrap()
+        .verify(&token, "capulet.lit", ShareKey::default())
+        .await;
     assert!(matches!(result, Err(BearerError::Unavailable(why)) if why.contains("private_networks")));
 }
 
@@ -183,7 +187,7 @@ async fn issuer_audience_type_times_and_name_of_an_access_token_are_checked() {
             &provider.claims(changes.clone()),
             &key,
         );
-        let outcome = text(source.verify(&token).await);
+        let outcome = text(source.verify(&token, ShareKey::default()).await);
         assert!(outcome.contains(expected), "{changes}: {outcome}");
     }
 }
@@ -197,8 +201,9 @@ async fn only_current_signature_keys_with_their_own_algorithms_count() {
     provider.publish("/keys", json!({"keys": [jwk, with(for_encryption, json!({"use": "enc"}))]}));
     let (source, rsa, claims) =
         (provider.source("sub"), PKey::from_rsa(rsa).unwrap(), provider.claims(json!({})));
-    let verify =
-        async |alg, kid, key| source.verify(&sign(&json!({"alg": alg, "kid": kid}), &claims, key)).await;
+    let verify = async |alg, kid, key| {
+        source.verify(&sign(&json!({"alg": alg, "kid": kid}), &claims, key), ShareKey::default()).await
+    };
     assert!(verify("RS256", "rsa", &rsa).await.is_ok() && verify("PS256", "rsa", &rsa).await.is_ok());
     let public =
         [rsa.public_key_to_der(), rsa.public_key_to_pem()].map(|it| PKey::hmac(&it.unwrap()).unwrap());
@@ -221,7 +226,7 @@ async fn only_current_signature_keys_with_their_own_algorithms_count() {
 async fn an_opaque_token_is_introspected_and_an_id_token_belongs_to_its_login() {
     let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
     let source = provider.source("preferred_username");
-    assert!(text(source.verify("opaque").await).starts_with("Unavailable"));
+    assert!(text(source.verify("opaque", ShareKey::default()).await).starts_with("Unavailable"));
     for (changes, expected) in [
         (json!({"active": true}), "juliet@capulet.lit"),
         (json!({"active": false}), "does not know"),
@@ -229,7 +234,7 @@ async fn an_opaque_token_is_introspected_and_an_id_token_belongs_to_its_login() 
         (json!({"active": true, "typ": null, "scope": "openid"}), "not an access token"),
     ] {
         provider.publish("/check", provider.claims(changes));
-        assert!(text(source.verify("opaque").await).contains(expected), "{expected}");
+        assert!(text(source.verify("opaque", ShareKey::default()).await).contains(expected), "{expected}");
     }
     provider.publish("/keys", json!({"keys": [jwk]}));
     let flow = CodeFlow {
@@ -246,7 +251,10 @@ async fn an_opaque_token_is_introspected_and_an_id_token_belongs_to_its_login() 
     ] {
         let id_token = sign(&json!({"alg": "EdDSA"}), &provider.claims(changes), &key);
         provider.publish("/token", json!({"id_token": id_token, "access_token": "a"}));
-        assert!(text(source.redeem(&flow, "code", responder).await).contains(expected), "{expected}");
+        assert!(
+            text(source.redeem(&flow, "code", responder, ShareKey::default()).await).contains(expected),
+            "{expected}"
+        );
     }
 }
 
@@ -266,7 +274,9 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
         let settings = AccountSources { jwt: Some(jwt), ..Default::default() };
         let source = TokenSource::new("capulet.lit", &settings, &Federation::default()).unwrap().unwrap();
         let claims = json!({"jid": "juliet@capulet.lit", "exp": seconds(600)});
-        let accepts = async |key| source.verify(&sign(&json!({ "alg": alg }), &claims, key)).await.is_ok();
+        let accepts = async |key| {
+            source.verify(&sign(&json!({ "alg": alg }), &claims, key), ShareKey::default()).await.is_ok()
+        };
         for (content, expected) in [
             (old.0.clone(), (true, false)),
             ([&old.0[..], &new.0].concat(), (true, true)),
@@ -297,7 +307,8 @@ async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
         (Some(Source::Ldap), "paris", "5", false),
     ] {
         source.directory = directory;
-        let outcome = host.admit(&source.user_of_provider((address(name), subject.into()))).await;
+        let outcome =
+            host.admit(&source.user_of_provider((address(name), subject.into())), ShareKey::default()).await;
         assert_eq!(outcome.is_ok(), is_admitted, "{name} {subject}");
     }
 }
