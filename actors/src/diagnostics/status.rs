@@ -22,6 +22,8 @@ pub struct Status {
     pub slots_leaving: usize,
     /// The number of messages to other nodes that are not confirmed.
     pub deliveries_unconfirmed: usize,
+    /// How long the work of users waits at this node, at its busier peers, or for the store.
+    pub users_delay_millis: u64,
     /// The load of this node.
     pub load: Load,
     /// All members.

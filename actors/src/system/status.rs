@@ -13,6 +13,8 @@ impl System {
         let cluster = self.cluster.status();
         let missing_majority = cluster.missing_majority().iter().map(ToString::to_string).collect();
         let nodes = cluster.members.iter().map(|seen| NodeStatus::of(seen, &table)).collect();
+        let users_delay = self.context.overload.users_delay(&*self.context.storage);
+
         Status {
             epoch: table.epoch(),
             view_epoch: cluster.epoch,
@@ -22,6 +24,7 @@ impl System {
             slots_arriving: self.context.handovers.arriving_count(),
             slots_leaving: self.context.handovers.leaving_count(),
             deliveries_unconfirmed: self.context.deliveries.count(),
+            users_delay_millis: u64::try_from(users_delay.as_millis()).unwrap_or(u64::MAX),
             load: self.load(),
             nodes,
         }

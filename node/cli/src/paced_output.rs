@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use muster_actors::pause_after;
 
-use super::output::elements;
 use super::remote::Remote;
 use muster_config::{Config, Kind, ListenerTls, Service};
 use muster_runtime::http_client::{HttpClient, Limits};
@@ -18,7 +17,7 @@ const METRICS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// An output that pauses between steps of work.
 pub(super) struct PacedOutput<W, F> {
     output: W,
-    /// Returns the longest delay of users' work in the cluster.
+    /// Returns the delay of users' work, as a node reports it.
     delay: F,
     step_began: Instant,
 }
@@ -45,10 +44,7 @@ pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut(
 
 fn delay_in_status(node: &Remote) -> Option<Duration> {
     let status = node.get("/status").ok()?.into_result().ok()?;
-    let peers = elements(&status["nodes"]).iter().filter(|node| node["member"]["state"] == "up");
-    let loads = peers.map(|node| &node["gossip"]["load"]).chain([&status["load"]]);
-    let delays = loads.flat_map(|load| [&load["delay_millis"], &load["write_delay_millis"]]);
-    delays.filter_map(|delay| delay.as_u64()).max().map(Duration::from_millis)
+    status["users_delay_millis"].as_u64().map(Duration::from_millis)
 }
 
 /// The listener for metrics of a running seed node, which has the same port as in this configuration. It needs no token.
