@@ -34,8 +34,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(300);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// No single tick counts for more than this time. An older report of the application proves nothing.
 const WINDOW: Duration = Duration::from_secs(1);
-/// From this delay on, a node is slow. From half of it on, a node is too busy to take more work.
-const DELAY_SLOW: Duration = Duration::from_millis(250);
+/// From this delay on, a node is slow.
+const DELAY_SLOW: Duration = Load::DELAY_TARGET.saturating_mul(2);
 /// A slow node withdraws only if its delay is so many times that of its peers.
 const DELAY_RATIO: u32 = 4;
 /// Connections cause about half of a node's work. So a node cannot serve them if all its work needs over twice its processor time.
@@ -132,7 +132,7 @@ impl FitnessMeter {
             Fitness::Slow
         } else if lacks_register {
             Fitness::NoStore
-        } else if delay >= DELAY_SLOW / 2 || age >= WINDOW {
+        } else if delay >= Load::DELAY_TARGET || age >= WINDOW {
             reported.max(Fitness::Normal)
         } else {
             reported

@@ -12,7 +12,7 @@ use crate::{Epoch, Fitness, Incarnation, Member, NodeId};
 pub struct Load {
     /// Client connections.
     pub connections: u64,
-    /// The connections that wait for their admission, and the admitted logins that wait for a busy cluster.
+    /// The logins that wait in the admission queue, and the admitted ones that wait for a busy cluster.
     #[serde(default)]
     pub waiting_logins: u64,
     /// Client sessions of the accounts that it owns.
@@ -34,9 +34,6 @@ pub struct Load {
     /// How long new clients wait for their admission, in milliseconds.
     #[serde(default)]
     pub admission_wait_millis: u64,
-    /// How long its writes wait for the store, in milliseconds. More nodes would not shorten this time, so [`Self::level`] omits it.
-    #[serde(default)]
-    pub write_delay_millis: u64,
     /// The used share of its processor time, in percent.
     #[serde(default)]
     pub utilization_percent: u8,
@@ -49,15 +46,23 @@ pub struct Load {
 }
 
 impl Load {
+    /// The one limit of overload control: with a longer [`Self::delay`], online users *wait*.
+    /// Logins, drains, handovers and backups then slow down. A message passes four threads, so it takes half a second.
+    pub const DELAY_TARGET: Duration = Duration::from_millis(125);
+
     /// How long the work of online users waits.
     pub fn delay(&self) -> Duration {
         Duration::from_millis(self.delay_millis)
     }
 
+    /// The longer of the delay of online users and the wait of new clients.
+    pub fn longest_wait(&self) -> Duration {
+        Duration::from_millis(self.delay_millis.max(self.admission_wait_millis))
+    }
+
     /// The utilization, from 0 to 1, plus the longest wait in seconds. Below 1, the rest is headroom. Above 1, work waits.
     pub fn level(&self) -> f64 {
-        let wait = Duration::from_millis(self.delay_millis.max(self.admission_wait_millis));
-        f64::from(self.utilization_percent) / 100.0 + wait.as_secs_f64()
+        f64::from(self.utilization_percent) / 100.0 + self.longest_wait().as_secs_f64()
     }
 
     /// Whether the node can take more work.
@@ -65,10 +70,10 @@ impl Load {
         self.level() < 1.0
     }
 
-    /// Whether work and new clients wait less than 100 ms. Such a node can take more work even without headroom, because it
-    /// combines more messages in each write.
+    /// Whether work and new clients wait at most [`Self::DELAY_TARGET`].
+    /// Such a node can take more work even without headroom, because it combines more messages in each write.
     pub fn keeps_up(&self) -> bool {
-        self.delay_millis.max(self.admission_wait_millis) < 100
+        self.longest_wait() <= Self::DELAY_TARGET
     }
 
     /// Whether work waits for a second or more at a busy node, which its users notice.

@@ -1,5 +1,5 @@
 //! Takes an accepted connection through the [admission queue](crate::overload::admission). Its actor starts only afterwards, and
-//! reports the progress of the login to its permit.
+//! reports the progress of the login to its turn.
 
 use std::io::Write;
 use std::os::fd::AsFd;
@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::simulation;
-use muster_proto::ns;
-use muster_proto::options::HostKind;
-use muster_proto::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
+use muster_proto::machine::SessionRequest;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -19,8 +17,7 @@ use super::listener::ListenerTls;
 use super::registry::SocketRegistry;
 use super::{AcceptedStream, Connection, Socket, State, new_stream};
 use crate::context::NodeContext;
-use crate::delivery::input::is_response;
-use crate::overload::admission::{LoginPermit, NotAdmitted, PeerClass};
+use crate::overload::admission::{LoginTurn, NotAdmitted, PeerClass};
 
 /// The interval at which a waiting connection without a TCP socket is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,7 +27,7 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     // A site that relays a client has applied the rate of its address.
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
     let is_rate_limited = connection.listener.rate_limited && !is_relayed;
-    connection.admission.login.take_if(|permit| is_rate_limited && !permit.take_token());
+    connection.admission.login.take_if(|turn| is_rate_limited && !turn.take_token());
     if connection.admission.login.is_some() {
         return SocketRegistry::open(context, connection);
     }
@@ -49,8 +46,8 @@ pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
             None => Ok(turn.await),
         };
         match outcome {
-            Ok(Ok(permit)) => {
-                connection.admission.login = Some(Box::new(permit));
+            Ok(Ok(turn)) => {
+                connection.admission.login = Some(Box::new(turn));
                 SocketRegistry::open(&context, connection);
             }
             Ok(Err(NotAdmitted::Left)) => {}
@@ -131,48 +128,58 @@ impl Socket {
         }));
     }
 
-    /// Calls a function with the permit, while the connection logs in.
-    pub(super) fn with_permit(&mut self, call: impl FnOnce(&mut LoginPermit)) {
+    /// Calls a function with the turn, while the connection logs in.
+    pub(super) fn with_turn(&mut self, call: impl FnOnce(&mut LoginTurn)) {
         self.admission.login.as_deref_mut().map(call);
     }
 
-    /// Counts a first request of a session, or the join of a room, if an entity of this cluster answers it.
-    /// A peer could delay any other answer.
-    pub(super) fn note_request(&mut self, stanza: &Stanza) {
-        let Some(permit) = &mut self.admission.login else { return };
-        let is_join =
-            stanza.kind == Kind::Presence(PresenceType::Available) && stanza.facts.contains(Facts::MUC);
-        let is_answered_here = match &stanza.to {
-            None => stanza.is_request(),
-            Some(to) => self.context.options.domains.find(to.domain().as_str()).is_some_and(|(_, host)| {
-                stanza.is_request() && to.is_bare()
-                    || is_join && host == HostKind::Rooms && to.node().is_some()
-            }),
+    /// Whether the login may take a step now. If its turn does not cover the step, it waits for another one.
+    pub(super) fn has_turn(
+        &mut self,
+        covers_step: fn(&LoginTurn) -> bool,
+        cx: &mut std::task::Context<'_>,
+        ctx: &mut Context<Self>,
+    ) -> bool {
+        let Some(turn) = self.admission.login.as_deref_mut().filter(|turn| !covers_step(turn)) else {
+            return true;
         };
-        if is_answered_here {
-            permit.begin_request();
+        if turn.poll_next_turn(cx).is_pending() {
+            return false;
+        }
+
+        if self.io.is_closed_by_peer() {
+            turn.give_back();
+            self.close_now(ctx);
+            return false;
+        }
+        true
+    }
+
+    /// Counts the login as one that waits for this server, until [`LoginTurn::end_wait`].
+    pub(super) fn begin_wait_for_server(&mut self) {
+        if let Some(turn) = &mut self.admission.login {
+            turn.begin_wait(self.stream.account());
         }
     }
 
-    /// Counts an answer. A join ends with the subject of the room, or with an error (XEP-0045 §7.2).
-    pub(super) fn note_answer(&mut self, stanza: &Stanza) {
-        let Some(permit) = &mut self.admission.login else { return };
-        let is_answer = match stanza.kind {
-            Kind::Message(MessageType::Groupchat) => {
-                !stanza.facts.contains(Facts::BODY) && stanza.child("subject", ns::CLIENT).is_some()
-            }
-            Kind::Presence(PresenceType::Error) => true,
-            _ => is_response(stanza),
-        };
-        if is_answer {
-            permit.end_request();
-        }
-    }
+    /// Requests a session from the owner. A new session of a client first waits for its turn.
+    pub(super) fn request_session_in_turn(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
+        self.begin_wait_for_server();
 
-    /// Counts the work since `began` for the login. Drops the permit when the first requests have ended.
-    pub(super) fn record_login_work(&mut self, began: Duration) {
-        let has_input = self.stream.has_unparsed();
-        self.with_permit(|permit| permit.record(began, has_input));
-        self.admission.login.take_if(|permit| permit.is_over());
+        let turn = self.admission.login.as_ref().filter(|_| matches!(request, SessionRequest::Bind { .. }));
+        let Some(paced) = turn.and_then(|turn| turn.pace_session()) else {
+            return self.request_session_if_valid(request, ctx);
+        };
+
+        self.await_for_client(
+            paced,
+            |_| (),
+            ctx,
+            |(), socket, ctx| {
+                if socket.state == State::Open && socket.check_connected(ctx) {
+                    socket.request_session_if_valid(request, ctx);
+                }
+            },
+        );
     }
 }

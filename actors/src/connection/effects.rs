@@ -21,7 +21,7 @@ use super::{Socket, State, close_reason_text};
 use crate::account_providers::key_derivation::{offload_login, while_active};
 
 use crate::federation::dane::PeerCertificates;
-use crate::overload::admission::LoginPermit;
+use crate::overload::admission::LoginTurn;
 use crate::overload::failed_logins::Secret;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
@@ -82,14 +82,12 @@ impl Socket {
             Effect::RequestSession(request) => self.attach(request, ctx),
             Effect::Stanza(mut stanza) => {
                 self.trace_received(&mut stanza);
-                self.note_request(&stanza);
                 self.send_event(SessionEvent::Client(stanza));
             }
             Effect::SmEvent(SmEvent::Acked(h)) if self.delay_ack(h, ctx) => {}
             Effect::SmEvent(mut event) => {
                 if let SmEvent::Stanza(_, stanza) = &mut event {
                     self.trace_received(stanza);
-                    self.note_request(stanza);
                 }
                 self.send_event(SessionEvent::SmEvent(event));
             }
@@ -190,7 +188,7 @@ impl Socket {
     /// Derives the keys of a password on another thread. A client that leaves the queue learns nothing, so its attempt does not count.
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
-        self.with_permit(LoginPermit::begin_request);
+        self.begin_wait_for_server();
         let (options, domain) =
             (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
         let share = self.login_share();
@@ -198,7 +196,7 @@ impl Socket {
             Ok(while_active(&options, &domain, offload_login(share, move || derivation.run())).await??)
         };
         self.await_for_client(derived, Self::cancel_attempt, ctx, |derived, socket, ctx| {
-            socket.with_permit(LoginPermit::end_request);
+            socket.with_turn(LoginTurn::end_wait);
             match derived {
                 Ok(derived) => socket.feed(Input::Derived(derived), ctx),
                 Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
@@ -208,12 +206,12 @@ impl Socket {
 
     /// Looks up the keys of the account.
     pub(super) fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        self.with_permit(LoginPermit::begin_request);
+        self.begin_wait_for_server();
         let providers = self.context.providers.clone();
         let revision = providers.cache.revision();
         let answer = async move { (providers.scram_keys(&account).await, account) };
         ctx.spawn(answer.into_actor(self).map(move |(found, account), socket, ctx| {
-            socket.with_permit(LoginPermit::end_request);
+            socket.with_turn(LoginTurn::end_wait);
             if let Ok(Some(credentials)) = &found {
                 socket.note_credentials(revision, account, credentials);
             }
@@ -233,8 +231,7 @@ impl Socket {
             // The answer equals the one for a wrong secret, so a guess over the limit reveals nothing.
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
-        self.with_permit(LoginPermit::begin_request);
-        self.request_session_if_valid(request, ctx);
+        self.request_session_in_turn(request, ctx);
     }
 
     /// Refuses a registration or an invitation if the address has reached its limit, and returns whether it did.

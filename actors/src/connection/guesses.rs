@@ -127,7 +127,7 @@ impl Socket {
             return;
         }
 
-        self.with_permit(|permit| permit.note_login());
+        self.with_turn(|turn| turn.note_login());
         if self.listener.rate_limited {
             self.context.overload.failed_logins.note_login(self.login_source(), account);
         }

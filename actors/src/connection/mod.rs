@@ -39,7 +39,6 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
-use muster_cluster::clock;
 use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
@@ -52,7 +51,8 @@ use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::entity::memory::MemoryShare;
 use crate::federation::peer_metrics::ConnectionMetrics;
-use crate::overload::admission::LoginPermit;
+use crate::overload::admission::LoginTurn;
+use crate::overload::cpu_quota::thread_time;
 use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
 use crate::runtime::executor::PollFn;
@@ -265,13 +265,13 @@ impl Socket {
         if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
             self.waker = Some(cx.waker().clone());
         }
-        let began = self.admission.login.is_some().then(clock::now);
+        let time_before = self.admission.login.is_some().then(thread_time);
         self.drive(cx, ctx);
         if self.is_close_planned && self.state == State::Open && self.stream.is_closing() {
             self.continue_close(ctx);
         }
-        if let Some(began) = began {
-            self.record_login_work(began);
+        if let Some(before) = time_before {
+            self.with_turn(|turn| turn.count_work(thread_time().saturating_sub(before)));
         }
         if self.state == State::Closed { Poll::Ready(()) } else { Poll::Pending }
     }
@@ -310,13 +310,8 @@ impl Socket {
 
     /// Continues the TLS handshake. Returns whether it has succeeded.
     fn continue_handshake(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
-        match self.admission.login.as_mut().map(|permit| permit.poll_turn(cx)) {
-            Some(Poll::Pending) => return false,
-            Some(Poll::Ready(true)) if self.io.is_closed_by_peer() => {
-                self.close_now(ctx);
-                return false;
-            }
-            Some(Poll::Ready(_)) | None => {}
+        if !self.has_turn(LoginTurn::covers_handshake, cx, ctx) {
+            return false;
         }
         let error = match self.io.poll_handshake(cx) {
             Poll::Pending => return false,
@@ -336,6 +331,7 @@ impl Socket {
             return false;
         }
         self.state = State::Open;
+        self.with_turn(LoginTurn::note_handshake);
         self.on_tls_established(ctx);
         if self.attempt.is_none() && self.listener.profile == Profile::Client {
             self.pause(WaitReason::Login, GREETING_DELAY, ctx);
@@ -410,7 +406,7 @@ impl Socket {
     /// Detaches without telling the session, because the session has ended or refused this connection.
     fn clear_session(&mut self) {
         (self.sid, self.attached) = (None, false);
-        self.with_permit(LoginPermit::end_request);
+        self.with_turn(LoginTurn::end_wait);
     }
 
     /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may add output or allow reads.

@@ -13,6 +13,7 @@ use super::io::{Io, READ_BYTES};
 use super::{Socket, State, ack_coalescing};
 use crate::context::NodeContext;
 use crate::entity::memory::{CLIENT_BYTES, MemoryShare};
+use crate::overload::admission::LoginTurn;
 use crate::overload::read_gate::{SocketStatus, WaitReason};
 
 /// The size of three acknowledgements with TLS and WebSocket. Few stanzas are so small.
@@ -42,7 +43,7 @@ impl Socket {
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
             (self.has_received, has_parsed) = (true, true);
             self.parse(&[], ctx);
-            self.note_burst();
+            self.gate.note_burst();
         }
         has_parsed
     }
@@ -53,13 +54,6 @@ impl Socket {
         self.feed(Input::Bytes(bytes), ctx);
         if self.stream.last_acked().zip(acked).is_some_and(|(now, before)| is_ahead(now, before)) {
             self.gate.note_ack();
-        }
-    }
-
-    /// The next input needs credit for bulk work, unless it belongs to the first requests of a session.
-    fn note_burst(&mut self) {
-        if !self.admission.login.as_mut().is_some_and(|permit| permit.covers_batch()) {
-            self.gate.note_burst();
         }
     }
 
@@ -80,10 +74,7 @@ impl Socket {
             is_window_full: self.is_window_full() || self.is_home_busy(),
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
             is_output_full: !self.stream.is_managed() && self.is_output_full(),
-            needs_read_credit: !has_unparsed
-                && self.sid.is_some()
-                && self.admission.login.is_none()
-                && self.io.is_readable(cx),
+            needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
         };
         if status.needs_read_credit && self.stream.last_acked() != self.stream.last_written() {
             self.gate.admit_acks(|| self.io.unread_bytes().is_some_and(|bytes| bytes <= ACKS_BYTES_MAX));
@@ -119,12 +110,11 @@ impl Socket {
 
     /// As [`Self::read`], within the bytes that the last turn covers, and within the limits for failed logins.
     fn read_before_session(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
-        let permit = self.admission.login.as_mut().map(|permit| permit.poll_input(cx));
-        let Poll::Ready(bytes_max) = permit.unwrap_or(Poll::Ready(READ_BYTES)) else { return false };
-        if !self.may_read_response(ctx) {
+        if !self.has_turn(LoginTurn::covers_read, cx, ctx) || !self.may_read_response(ctx) {
             return false;
         }
 
+        let bytes_max = self.admission.login.as_ref().map_or(READ_BYTES, |turn| turn.bytes_left());
         let has_more = self.read(bytes_max, cx, ctx);
         self.suspend_attempt();
         has_more
@@ -160,7 +150,7 @@ impl Socket {
     pub(super) fn on_bytes(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
         self.has_received = true;
         ack_coalescing::note_read();
-        self.with_permit(|permit| permit.count_input(bytes.len()));
+        self.with_turn(|turn| turn.count_input(bytes.len()));
         let wait = match self.listener.profile == Profile::Client && !self.stream.is_relayed() {
             true => self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now()),
             false => Duration::ZERO,
@@ -172,7 +162,7 @@ impl Socket {
             self.gate.end_turn();
         }
         if is_full || self.stream.has_unparsed() {
-            self.note_burst();
+            self.gate.note_burst();
         }
         if !wait.is_zero() {
             self.pause(WaitReason::ConnectionRateLimit, wait, ctx);

@@ -26,6 +26,9 @@ impl Socket {
         self.sid = NonZeroU64::new(sid.0);
         self.keep_verifier(sid);
         self.admission.release_permit();
+        if let Some(turn) = self.admission.login.take() {
+            turn.complete();
+        }
         self.record_resource(jid);
         if let Some(login) = self.login.take() {
             ctx.cancel_future(login.timer);
@@ -88,9 +91,6 @@ impl Socket {
         {
             self.unacked.answered(account, stanza);
         }
-        if let ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) = &message {
-            self.note_answer(stanza);
-        }
         if let Some(message) = self.hold_back(message, ctx) {
             self.handle_session_message(message, ctx);
         }
@@ -126,8 +126,10 @@ impl Socket {
             // The next owner has repeated the answer.
             ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.sid.is_some() => {}
             ToSocket::Bound { sid, jid, inline } => {
+                if self.admission.login.is_some() {
+                    self.gate.begin_session();
+                }
                 self.open_session(sid, &jid, "bound", ctx);
-                self.admission.login.take_if(|permit| !permit.begin_session(&jid.to_bare()));
                 self.feed(Input::Bound(jid, inline), ctx);
                 self.reset_if_killed();
             }
@@ -172,14 +174,12 @@ impl Socket {
 
     /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks for another pause.
     fn slow_down(&mut self, millis: u32, ctx: &mut Context<Self>) {
-        self.admission.login = None;
         self.pause(WaitReason::AccountRateLimit, Duration::from_millis(millis.into()), ctx);
     }
 
     /// The session continues on this connection.
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
         self.attempt.take().into_iter().for_each(|mut attempt| attempt.dismiss());
-        self.admission.login = None;
         if self.stream.is_client() {
             crate::runtime::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);

@@ -355,7 +355,7 @@ async fn one_turn_covers_a_message_behind_many_acknowledgements() {
 async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its_time_is_over() {
     let context = context(Limits::default()).await;
     let (queue, port) = (&context.overload.admission, std::net::TcpListener::bind("127.0.0.1:0").unwrap());
-    let _all = crate::overload::admission::tests::fill(queue);
+    crate::overload::admission::tests::close(queue);
     let mut clients = Vec::new();
     for _ in 0..2 {
         let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
@@ -384,11 +384,48 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
 }
 
 #[actix::test]
+async fn a_new_session_waits_for_its_turn_and_a_client_that_leaves_gives_up_its_place() {
+    use crate::overload::admission::tests::{close_sessions, give_turns};
+
+    let context = context(Limits::default()).await;
+    let queue = &context.overload.admission;
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    close_sessions(queue);
+
+    let mut clients = Vec::new();
+    for _ in 0..2 {
+        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+        client.write_all(words().as_bytes()).await.unwrap();
+        let (tcp, peer) = port.accept().unwrap();
+        let admission = crate::Admission::unlimited(peer.ip());
+        let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, false, None));
+        let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
+        super::admission::admit(&context, connection);
+        clients.push(client);
+    }
+
+    for waiting in [2, 1] {
+        clients.truncate(waiting);
+        let is_seen = async {
+            while queue.waiting_users() != waiting {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(PATIENCE, is_seen).await.unwrap();
+    }
+
+    give_turns(queue, 1);
+    hears(&mut clients[0], "<jid>").await;
+}
+
+#[actix::test]
 async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_admission() {
     for waits in [true, false] {
         let context = context(Limits::default()).await;
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let _all = waits.then(|| crate::overload::admission::tests::fill(&context.overload.admission));
+        if waits {
+            crate::overload::admission::tests::close(&context.overload.admission);
+        }
         let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
         let (_older, admission) = ([(); 7].map(|()| admit(1, 9).unwrap()), admit(1, 2).unwrap());
         let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();

@@ -28,7 +28,7 @@ impl Socket {
         }
     }
 
-    /// Asks the sessions of the account for a verifier. The login holds no permit meanwhile.
+    /// Asks the sessions of the account for a verifier. This wait does not count for the backlog of logins.
     pub(super) fn find_verifier(&self, account: BareJid, query: VerifierQuery, ctx: &mut Context<Self>) {
         let answer = find(self.context.clone(), account, VerifierRequest::Find(query));
         ctx.spawn(answer.into_actor(self).map(|answer, socket, ctx| {

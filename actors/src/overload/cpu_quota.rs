@@ -15,7 +15,7 @@ pub(super) fn process_time() -> Duration {
 }
 
 /// The processor time of this thread.
-pub(super) fn thread_time() -> Duration {
+pub(crate) fn thread_time() -> Duration {
     cpu_time(ClockId::ThreadCPUTime)
 }
 

@@ -22,6 +22,8 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 const WINDOW: Duration = Duration::from_secs(1);
 /// Below this utilization, a thread has too little work to show how much processor time it can get.
 const UTILIZATION_MIN: f64 = 0.05;
+/// The part of its cores on which a node always counts. After a pause, its threads have measured none.
+const CORES_PART_MIN: f64 = 0.1;
 
 /// The working time of a thread.
 #[derive(Clone, Copy, Default)]
@@ -165,6 +167,19 @@ impl LoadMeter {
         let readings = self.0.lock();
         let busy = readings.threads.iter().filter(|thread| thread.utilization >= UTILIZATION_MIN);
         busy.map(|thread| thread.cores / thread.utilization).fold(readings.quota.min(1.0), f64::min)
+    }
+
+    /// The cores that this number of busy threads would get, within the CPU quota and beside other processes.
+    pub(crate) fn cores(&self, threads: usize) -> f64 {
+        let Readings { quota, quota_used, .. } = *self.0.lock();
+        if quota == 0.0 {
+            return threads as f64;
+        }
+
+        // Under a quota, the threads also wait for each other. The whole process then gets more than each of them shows.
+        let measured = (self.thread_cores() * threads as f64).max(quota_used * quota);
+        let available = quota.min(threads as f64);
+        measured.clamp(available * CORES_PART_MIN, available)
     }
 
     /// How long new clients wait for their admission.

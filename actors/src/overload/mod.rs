@@ -12,12 +12,12 @@
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
 //! [`rate_limits`] and [`failed_logins`] apply some of them to IP addresses, with the values of [`address_limits`].
-//! [`admission`] orders new connections, and limits the time of their logins. `docs/overload.md` explains the whole design.
+//! [`admission`] paces new connections and new sessions. `docs/overload.md` explains the whole design.
 
 pub mod address_limits;
 pub mod admission;
 pub mod backpressure;
-mod cpu_quota;
+pub(crate) mod cpu_quota;
 pub mod eviction;
 pub mod failed_logins;
 pub(crate) mod fair_queue;
@@ -93,12 +93,13 @@ impl Overload {
         requests: &Arc<Requests>,
     ) -> Self {
         let address_limits = AddressLimits::new(limits.clone());
+        let load = Arc::<LoadMeter>::default();
         Self {
-            load: Arc::default(),
             pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
             rate_limits: RateLimits::new(address_limits.clone()),
             failed_logins: FailedLogins::new(address_limits.clone()),
-            admission: AdmissionQueue::new(executors, address_limits.clone()),
+            admission: AdmissionQueue::new(executors, address_limits.clone(), load.clone()),
+            load,
             address_limits,
             refusal_lines: Default::default(),
             memory_by_domain: Mutex::default(),
@@ -109,7 +110,7 @@ impl Overload {
     pub(crate) fn tick(&self, peer_delay: Duration) {
         self.load.set_admission_wait(self.admission.longest_wait());
         self.load.set_peer_delay(peer_delay);
-        self.admission.set_load(self.load.utilization(), self.load.cluster_delay());
+        self.admission.tick();
     }
 
     /// Resets all counters of an address, except that of its open connections.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Users wait if their work is delayed for this time.
-const DELAY_MIN: Duration = Duration::from_millis(100);
+use muster_cluster::Load;
+
 /// The longest pause, as a multiple of the work before it. So the work keeps a tenth of its speed, and always ends.
 const FACTOR_MAX: f64 = 9.0;
 /// The longest pause. A step is long if the store is slow, and one measurement must not stop the work for an hour.
@@ -11,7 +11,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The pause after a step of planned work that took `work`. `delay` is the delay of users' work in the cluster.
 pub fn pause_after(work: Duration, delay: Duration) -> Duration {
-    work.mul_f64((delay.div_duration_f64(DELAY_MIN) - 1.0).clamp(0.0, FACTOR_MAX)).min(PAUSE_MAX)
+    work.mul_f64((delay.div_duration_f64(Load::DELAY_TARGET) - 1.0).clamp(0.0, FACTOR_MAX)).min(PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -20,7 +20,7 @@ mod tests {
 
     #[test]
     fn the_pause_grows_with_the_delay_up_to_a_limit() {
-        for (delay, seconds) in [(0, 0), (100, 0), (200, 1), (500, 4), (60_000, 9)] {
+        for (delay, seconds) in [(0, 0), (125, 0), (250, 1), (625, 4), (60_000, 9)] {
             assert_eq!(pause_after(Duration::from_secs(1), Duration::from_millis(delay)).as_secs(), seconds);
         }
     }

@@ -11,7 +11,7 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
 use super::address_limits::{AddressLimit, AddressLimits, network};
-use super::admission::LoginPermit;
+use super::admission::LoginTurn;
 use super::{KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder};
 use crate::runtime::metrics;
 
@@ -45,7 +45,7 @@ pub struct Admission {
     /// Boxed, so that a connection with a session keeps only a pointer.
     permit: Option<Box<PendingPermit>>,
     /// Set from the turn of the connection in the admission queue until the end of its login.
-    pub login: Option<Box<LoginPermit>>,
+    pub login: Option<Box<LoginTurn>>,
 }
 
 impl Admission {

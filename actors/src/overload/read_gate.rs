@@ -20,6 +20,8 @@ use crate::runtime::metrics::WAIT_REASONS;
 const TURN_UNITS: u8 = 8;
 /// The budget of a turn for acknowledgements. Its last read finds nothing.
 const ACK_TURN_UNITS: u8 = 2;
+/// The batches of a new session that need no credit for bulk work. Its client sends many requests at once.
+const FIRST_BATCHES: u8 = 32;
 
 /// Why a socket takes no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +75,8 @@ pub struct ReadGate {
     credit: Credit,
     /// The remaining budget of the present turn.
     units_left: u8,
+    /// The rest of [`FIRST_BATCHES`].
+    free_batches: u8,
     /// The last turn without credit has brought no acknowledgement yet.
     owes_ack: bool,
     pause: Option<WaitReason>,
@@ -138,6 +142,11 @@ impl ReadGate {
         None
     }
 
+    /// A new session has begun. The admission queue has paced it, so its first requests are no burst.
+    pub fn begin_session(&mut self) {
+        self.free_batches = FIRST_BATCHES;
+    }
+
     /// Ends a wait for the pacer.
     pub fn admit(&mut self) {
         if std::mem::take(&mut self.credit) == Credit::AwaitsTurn {
@@ -170,9 +179,11 @@ impl ReadGate {
         self.units_left = 0;
     }
 
-    /// Makes the next input cost credit for bulk work, unless the turn covers it.
+    /// Makes the next input cost credit for bulk work, unless the turn covers it or the session is new.
     pub fn note_burst(&mut self) {
-        if self.units_left == 0 {
+        if self.free_batches > 0 {
+            self.free_batches -= 1;
+        } else if self.units_left == 0 {
             self.credit = Credit::NeedsBulk;
         }
     }

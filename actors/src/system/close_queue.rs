@@ -2,6 +2,7 @@
 //!
 //! A window limits the clients that are absent, as in TCP. It is the number of clients that have returned in the last seconds.
 //! So that time bounds the absence of a client unless the peers admit fewer than the lowest rate, and late gossip cannot cause a burst.
+//! A rate controller would learn of an overload only when the closed clients return, which can take many seconds.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub(super) struct Peers {
     pub(super) connections: usize,
     /// The logins that wait, before or after their admission, estimated from the median. So a flood at one node does not count.
     pub(super) waiting: usize,
-    /// The wait of new clients at the busier peers, or the median wait of online users if that is longer.
+    /// The wait of new clients at the busier peers, or the delay of their online users if that is longer.
     /// Clients choose their nodes evenly, so they would gather at a node that admits fewer.
     pub(super) wait: Duration,
 }

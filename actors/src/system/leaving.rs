@@ -17,8 +17,6 @@ use crate::handover::recovery::is_settled;
 const LOG_EVERY: Duration = Duration::from_secs(2);
 /// The time that clients of a replaced node have to close their connections.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
-/// A message passes the sender's socket, two entities and the receiver's socket. So users wait this multiple of a node's delay.
-const QUEUES_PER_MESSAGE: u64 = 4;
 
 /// The reason for which a stopping node closes its connections.
 pub(super) fn shutdown_error() -> StreamError {
@@ -163,8 +161,8 @@ impl System {
             values.get(values.len() * number / 4).copied().unwrap_or_default()
         };
         let waiting = usize::try_from(quartile(2, |it| it.waiting_logins)).ok()?.saturating_mul(loads.len());
-        let of_users = quartile(2, |it| it.delay_millis).saturating_mul(QUEUES_PER_MESSAGE);
-        let wait = Duration::from_millis(quartile(3, |it| it.admission_wait_millis).max(of_users));
+        let admission_wait = Duration::from_millis(quartile(3, |it| it.admission_wait_millis));
+        let wait = admission_wait.max(self.cluster.peer_delay());
         (!self.is_last()).then_some(Peers { connections, waiting, wait })
     }
 

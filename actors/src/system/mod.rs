@@ -657,7 +657,7 @@ impl System {
         };
         Load {
             connections: number(SocketRegistry::of(&self.context).count()),
-            waiting_logins: number(admission.waiting_users() + admission.delayed()),
+            waiting_logins: number(admission.waiting_users()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),
@@ -665,7 +665,6 @@ impl System {
             phase,
             delay_millis: millis(meter.delay()),
             admission_wait_millis: millis(meter.admission_wait()),
-            write_delay_millis: millis(self.context.storage.write_delay()),
             utilization_percent: (meter.utilization() * 100.0) as u8,
             thread_millicores: (meter.thread_cores() * 1_000.0) as u16,
             arriving: number(self.context.handovers.arriving_count()),

@@ -160,7 +160,7 @@ fn a_withdrawn_node_stays_out_while_its_gossip_starts_again() {
 fn a_slow_node_without_headroom_stays_out_during_a_short_gap_in_gossip() {
     let mut node = Node::with_peers(&[Proven, Proven]);
     node.run(Stalled, 5);
-    node.load = load((100, 100, 0));
+    node.load = load((100, 130, 0));
     node.run(Normal, 20);
     node.members[1].gossip.as_mut().unwrap().alive = false;
     assert_eq!([node.run(Normal, 9), node.run(Normal, 2)], [State::Down, State::Up]);
@@ -227,7 +227,7 @@ fn a_slow_node_takes_slots_only_while_it_has_headroom() {
         (load((70, 0, 0)), (10, 0, 0), true),
         (load((85, 0, 0)), (100, 5_000, 0), true),
         (load((85, 0, 0)), (80, 0, 0), false),
-        (load((100, 100, 0)), (100, 5_000, 0), false),
+        (load((100, 130, 0)), (100, 5_000, 0), false),
         (receiving, (10, 0, 0), false),
         (load((10, 0, 30)), (100, 5_000, 120), false),
         (load((10, 0, 30)), (40, 0, 120), true),

@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_write_after_a_step_pauses_while_users_wait() {
-        let (began, delay) = (Instant::now(), Duration::from_millis(105));
+        let (began, delay) = (Instant::now(), Duration::from_millis(130));
         let mut output = PacedOutput { output: Vec::new(), delay: || delay, step_began: began - STEP };
         output.write_all(b"record").unwrap();
         assert!(output.step_began >= began + pause_after(STEP, delay));

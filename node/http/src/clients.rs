@@ -8,7 +8,7 @@ use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AdmissionQueue, LoginPermit, NetworkLimit, NetworkPermit, PeerClass, PermitHolder, closed_by_peer,
+    AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder, closed_by_peer,
 };
 use tokio::net::TcpStream;
 
@@ -100,7 +100,7 @@ impl Clients {
         tcp: &std::net::TcpStream,
         class: PeerClass,
         client: (IpAddr, &PermitHolder),
-    ) -> Option<LoginPermit> {
+    ) -> Option<LoginTurn> {
         let leaves = async {
             if class == PeerClass::Administrator {
                 return closed_by_peer(tcp).await;

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use muster_actors::{AcceptedStream, LoginPermit, PermitHolder};
+use muster_actors::{AcceptedStream, LoginTurn, PermitHolder};
 use openssl::ssl::{Ssl, SslContext};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
@@ -57,8 +57,8 @@ pub(super) struct Demand {
     connection: AtomicWaker,
     /// Each read wakes the task that waits for the body.
     pub(super) body: AtomicWaker,
-    /// The permit of the admission queue. The first request passes it to its XMPP stream, or drops it.
-    pub(super) permit: Cell<Option<Box<LoginPermit>>>,
+    /// Its turn of the admission queue. The first request passes it to its XMPP stream, or drops it.
+    pub(super) turn: Cell<Option<Box<LoginTurn>>>,
     /// Holds the permits for the connection, for its request behind an HTTP proxy, and for bodies.
     pub(super) holder: PermitHolder,
 }

@@ -58,7 +58,7 @@ pub(super) async fn run(
     holder.set_busy(true);
     if kind == BodyKind::File {
         // The transfer of a file is no login.
-        demand.permit.take();
+        demand.turn.take();
     }
     let identified = clients.identify(request.head_mut(), holder);
     let body = RequestBody::attach(&mut request, kind, clients, demand.clone());
@@ -94,7 +94,7 @@ pub(super) async fn run(
         if !is_complete || holder.is_evicted() {
             head.set_connection_type(ConnectionType::Close);
         }
-        demand.permit.take();
+        demand.turn.take();
         demand.set(Phase::Handler);
         let next = if is_complete { Phase::Response } else { Phase::Closing };
         ResponseBody { content, unsent: Bytes::new(), request: body, next, _permit: permit, _memory: memory }

@@ -172,12 +172,15 @@ impl Worker {
             PeerClass::Web if is_known => PeerClass::Known,
             class => class,
         };
-        let Some(mut permit) = self.clients.wait_for_turn(queue, &tcp, class, client).await else {
+        let Some(mut turn) = self.clients.wait_for_turn(queue, &tcp, class, client).await else {
             return Ok(None);
         };
-        let opening = permit.run(Connection::open(TcpStream::from_std(tcp)?, tls, demand.clone()));
+        let opening = turn.run(
+            self.clients.settings.threads,
+            Connection::open(TcpStream::from_std(tcp)?, tls, demand.clone()),
+        );
         let connection = timeout(OPENING_TIME_MAX, opening).await??;
-        demand.permit.set(Some(Box::new(permit)));
+        demand.turn.set(Some(Box::new(turn)));
         Ok(Some(connection))
     }
 

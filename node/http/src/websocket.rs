@@ -49,7 +49,7 @@ pub(super) async fn upgrade(
         });
     match accepted {
         Ok((answer, (system, mut admission))) => {
-            admission.login = connection.demand.permit.take();
+            admission.login = connection.demand.turn.take();
             timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
             system.accept(connection.into_stream()?, admission, &listener.sockets);
             Ok(())

@@ -45,8 +45,9 @@ impl Socket {
                 crate::runtime::metrics::muster_site_relayed_streams_total().increment(1);
                 self.admission.release_permit();
                 // The home has accepted the login, and paces the further input.
-                if let Some(mut permit) = self.admission.login.take() {
-                    permit.note_login();
+                if let Some(mut turn) = self.admission.login.take() {
+                    turn.note_login();
+                    turn.complete();
                 }
                 if let Some(login) = &self.login {
                     ctx.cancel_future(login.timer);

@@ -1,48 +1,54 @@
-//! The admission queue. Each new connection waits here before the node spends any time on it, so also before TLS.
+//! The admission queue. A login waits at two gates, and both follow the delay of online users.
 //!
-//! - A connection that closes leaves the queue at no cost. One that waits for [`WAIT_MAX`] is refused.
-//! - Classes of peers, their networks and their addresses take [turns]. The share of each network and the rate of each address are [limited](peers).
-//! - An admitted connection holds a [`LoginPermit`] until it has resumed, or its first requests are answered. It waits in no other queue.
-//!   A peer takes a new turn only if it has paused before the end of TLS, or sends more than a login needs.
-//! - The [window] is the number of permits. It follows the delay of the threads, so no rate or limit is configured.
+//! | gate | what waits | rate |
+//! |---|---|---|
+//! | [`Gate::Connections`] | each new connection, before TLS | what the [budget] of logins pays for |
+//! | [`Gate::Sessions`] | each new session, at its bind | that of a [controller](session_rate) |
+//!
+//! At both gates, classes of peers, their networks and their addresses take [turns]. The rate of each address is [limited](peers) too.
+//! A connection that closes leaves the queue at no cost.
 
+mod backlog;
+mod budget;
+mod login_turn;
 mod peers;
-mod permit;
+mod session_rate;
 #[cfg(test)]
 pub(crate) mod tests;
 mod turns;
-mod window;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_cluster::map::HashSet;
-use muster_cluster::{clock, critical};
+use muster_cluster::{Load, clock, critical};
 use muster_proto::site::SiteId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::address_limits::{AddressLimits, network};
+use super::load::LoadMeter;
 use crate::runtime::executor::Executor;
 use crate::runtime::sabotage;
-use peers::{Peers, PeersAt};
-pub use permit::LoginPermit;
-use permit::SERVER_WAIT_MAX;
+use backlog::Backlog;
+use budget::Budget;
+pub use login_turn::LoginTurn;
+use peers::Peers;
+use session_rate::SessionRate;
 pub(crate) use turns::network_and_address;
 use turns::{Path, Turns};
-use window::{Held, Window};
 
 // queue: New connections, before TLS | {WAIT_MAX} of waiting | classes, networks and addresses in turn; in a standing queue the newest of an address first | – | The connection is refused. One that closes costs nothing.
+// queue: New sessions, at their bind | one for each admitted connection | that of new connections | – | The login times out.
 
-/// The longest wait in the queue. Most clients give up earlier, and each refusal causes another attempt.
+/// The longest wait of a new connection. Most clients give up earlier, and each refusal causes another attempt.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The number of administrators' addresses that a node remembers.
 const ADMINISTRATORS_MAX: usize = 64;
-/// The interval at which permits expire while connections wait.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval at which the gates give turns while logins wait.
+const TURN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A kind of peer. All classes that have waiting connections get the same number of turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,66 +78,118 @@ pub enum NotAdmitted {
     TimedOut,
 }
 
-/// The queue of a node, and its permits.
+/// A place at which logins wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Gate {
+    Connections,
+    Sessions,
+}
+
+/// The measurements from which the gates derive their rates.
+#[derive(Clone, Copy)]
+struct Conditions {
+    /// See [`LoadMeter::cluster_delay`].
+    delay: Duration,
+    /// See [`LoadMeter::utilization`].
+    utilization: f64,
+    /// The number of actor threads.
+    threads: usize,
+    /// The cores that those threads can use.
+    cores: f64,
+}
+
+impl Conditions {
+    const fn idle(threads: usize) -> Self {
+        Self { delay: Duration::ZERO, utilization: 0.0, threads, cores: threads as f64 }
+    }
+
+    fn do_users_wait(self) -> bool {
+        self.delay > Load::DELAY_TARGET
+    }
+}
+
+/// How fast a gate gives turns.
+#[derive(Clone, Copy)]
+struct Rate {
+    per_second: f64,
+    /// The number of turns that the gate gives at once after a quiet time.
+    burst: f64,
+}
+
+/// The logins that wait at one gate, and its token bucket.
+struct GateQueue {
+    waiting: Turns<oneshot::Sender<()>>,
+    /// Each turn takes one token, and needs only a positive number.
+    tokens: f64,
+}
+
+impl GateQueue {
+    fn new() -> Self {
+        Self { waiting: Turns::default(), tokens: f64::INFINITY }
+    }
+
+    fn refill(&mut self, rate: Rate, passed: Duration) {
+        self.tokens = (self.tokens + rate.per_second * passed.as_secs_f64()).min(rate.burst);
+    }
+
+    /// Gives one turn if the gate has a token. Returns the path that has got it.
+    fn give_turn(&mut self, is_eligible: impl Fn(Path) -> bool, now: Duration) -> Option<Path> {
+        if self.tokens <= 0.0 && !sabotage::is_on(sabotage::ADMIT_ALL) {
+            return None;
+        }
+
+        let (path, turn) = self.waiting.pop(&is_eligible, now)?;
+        self.tokens -= 1.0;
+        _ = turn.send(());
+        Some(path)
+    }
+}
+
+/// The queue of a node.
 pub struct AdmissionQueue {
     state: Mutex<State>,
-    /// Runs the task that expires permits.
+    load: Arc<LoadMeter>,
+    /// Runs the task that gives turns.
     executor: Executor,
 }
 
 struct State {
-    window: Window,
-    /// Each connection gets the time of its turn.
-    waiting: Turns<oneshot::Sender<Duration>>,
-    /// The permits by their number.
-    held: BTreeMap<u64, Holder>,
-    /// The number of permits with [`Holder::is_over_share`].
-    over_share: usize,
+    connections: GateQueue,
+    sessions: GateQueue,
+    budget: Budget,
+    backlog: Backlog,
+    session_rate: SessionRate,
     peers: Peers,
-    /// The hashes of the accounts that have a session with a permit.
-    accounts: HashSet<u64>,
-    /// The kinds of holders at the last expiry.
-    counted: Held,
+    conditions: Conditions,
+    /// The time up to which the tokens and the rates are computed.
+    advanced_at: Duration,
     /// The last addresses at which administrators have authenticated.
     administrators: VecDeque<IpAddr>,
     last_number: u64,
     is_task_running: bool,
 }
 
-/// A login that has a permit.
-#[derive(Default)]
-struct Holder {
-    network: u64,
-    /// The permit had expired, and has returned while its network had its full share. It delays only that network.
-    is_over_share: bool,
-    expires_at: Duration,
-    /// Set while the store or an entity owes it an answer.
-    awaits_server_since: Option<Duration>,
-    /// An answer was slow.
-    was_slow: bool,
-    has_session: bool,
-}
-
 impl AdmissionQueue {
     /// The queue of a node with these actor threads.
-    pub fn new(executors: &[Executor], limits: Arc<AddressLimits>) -> Arc<Self> {
+    pub fn new(executors: &[Executor], limits: Arc<AddressLimits>, load: Arc<LoadMeter>) -> Arc<Self> {
         let state = State {
-            window: Window::new(executors.len()),
-            waiting: Turns::default(),
-            held: BTreeMap::new(),
-            over_share: 0,
+            connections: GateQueue::new(),
+            sessions: GateQueue::new(),
+            budget: Budget::default(),
+            backlog: Backlog::default(),
+            session_rate: SessionRate::default(),
             peers: Peers::new(limits),
-            accounts: HashSet::default(),
-            counted: Held::default(),
+            conditions: Conditions::idle(executors.len().max(1)),
+            advanced_at: Duration::ZERO,
             administrators: VecDeque::new(),
             last_number: 0,
             is_task_running: false,
         };
         let executor = executors.first().cloned().unwrap_or(Executor::Local);
-        Arc::new(Self { state: Mutex::new(state), executor })
+        Arc::new(Self { state: Mutex::new(state), load, executor })
     }
 
-    /// Waits for a permit. It must run on a thread that does the work of logins, because it measures the delay of that thread.
+    /// Waits for the turn of a new connection.
     ///
     /// With `is_rate_limited`, the turn needs a token of the address.
     /// `leaves` completes when the connection has ended. It is polled only if the connection has to wait.
@@ -144,82 +202,65 @@ impl AdmissionQueue {
         address: IpAddr,
         is_rate_limited: bool,
         leaves: impl Future<Output = ()>,
-    ) -> Result<LoginPermit, NotAdmitted> {
-        let (entry, mut turn) = self.enter(Path::new(class, address).with_rate_limit(is_rate_limited));
-        // A thread can work in long batches, between which it has no ready tasks. Only this delay shows them.
-        let mut wake_delay = Duration::ZERO;
-        if turn.try_recv().is_err() {
+    ) -> Result<LoginTurn, NotAdmitted> {
+        let mut entry =
+            self.enter(Gate::Connections, Path::new(class, address).with_rate_limit(is_rate_limited));
+        if entry.turn.try_recv().is_err() {
             tokio::select! {
                 biased;
                 () = leaves => return Err(NotAdmitted::Left),
-                Ok(at) = turn => wake_delay = clock::now().saturating_sub(at),
+                () = entry.wait() => {}
                 () = sleep(WAIT_MAX) => {
                     crate::runtime::metrics::muster_logins_refused_total().increment(1);
                     return Err(NotAdmitted::TimedOut);
                 }
             }
         }
-        let began = clock::now();
-        // A new task runs after all tasks that are ready now.
-        drop(actix_rt::spawn(std::future::ready(())).await);
-        let now = clock::now();
-        let delay = now.saturating_sub(began).max(wake_delay);
-        self.update(now, |state| state.window.adapt(delay, state.in_use(), now));
-        Ok(LoginPermit::new(entry, now))
+        Ok(LoginTurn::new(&entry))
     }
 
-    fn enter(self: &Arc<Self>, path: Path) -> (QueueEntry, oneshot::Receiver<Duration>) {
-        let ((sender, turn), now) = (oneshot::channel(), clock::now());
+    fn enter(self: &Arc<Self>, gate: Gate, path: Path) -> QueueEntry {
+        let (sender, turn) = oneshot::channel();
+        let number = self.update(|state| state.push(gate, path, sender));
+
         let mut state = self.state.lock();
-        state.last_number += 1;
-        let number = state.last_number;
-        state.waiting.push(path, number, now, sender);
-        state.peers.network_mut(path.network()).waiting += 1;
-        state.admit(now);
-        let needs_task = !state.waiting.is_empty() && !std::mem::replace(&mut state.is_task_running, true);
+        let needs_task = state.has_waiting() && !std::mem::replace(&mut state.is_task_running, true);
         drop(state);
         if needs_task {
             let queue = self.clone();
-            self.executor.run(|| drop(actix_rt::spawn(critical::task("admission", queue.expire_permits()))));
+            self.executor.run(|| drop(actix_rt::spawn(critical::task("admission", queue.give_turns()))));
         }
-        (QueueEntry { queue: self.clone(), path, number, account: None }, turn)
+
+        QueueEntry { queue: self.clone(), gate, path, number, turn }
     }
 
-    /// Runs until no connection waits.
-    async fn expire_permits(self: Arc<Self>) {
+    /// Runs until no login waits.
+    async fn give_turns(self: Arc<Self>) {
         loop {
-            self.expire();
-            sleep(EXPIRY_INTERVAL).await;
+            self.tick();
+            sleep(TURN_INTERVAL).await;
+
             let mut state = self.state.lock();
-            state.is_task_running = !state.waiting.is_empty();
+            state.is_task_running = state.has_waiting();
             if !state.is_task_running {
                 return;
             }
         }
     }
 
-    /// Takes back the permits of logins that make no progress, and notices slow answers.
-    fn expire(&self) {
-        let now = clock::now();
-        self.update(now, |state| {
-            let expired = state.held.iter().filter(|(_, holder)| holder.expires_at <= now);
-            for number in Vec::from_iter(expired.map(|(number, _)| *number)) {
-                state.release(number);
-            }
+    /// Reads the load of the node. Called periodically.
+    pub(super) fn tick(&self) {
+        let threads = self.state.lock().conditions.threads;
+        let conditions = Conditions {
+            delay: self.load.cluster_delay(),
+            utilization: self.load.utilization(),
+            threads,
+            cores: self.load.cores(threads),
+        };
 
-            let awaiting = || state.held.values().filter(|it| it.awaits_server_since.is_some());
-            let sessions = awaiting().filter(|it| it.has_session).count();
-            state.counted = Held { all: state.held.len(), awaiting_server: awaiting().count(), sessions };
-            let (in_use, slow_after) = (state.counted, state.window.slow_after());
-            for holder in state.held.values_mut().filter(|it| !it.was_slow) {
-                holder.was_slow = holder.awaits_server_since.is_some_and(|since| now >= since + slow_after);
-                if holder.was_slow {
-                    state.window.note_slow_answer(in_use);
-                }
-            }
-            if !state.waiting.is_empty() {
-                state.window.note_waiting(in_use, now);
-            }
+        self.update(|state| {
+            state.conditions = conditions;
+            state.peers.age(state.advanced_at);
         });
     }
 
@@ -233,121 +274,128 @@ impl AdmissionQueue {
 
     /// The class of an HTTP connection from this address.
     pub fn web_class(&self, address: IpAddr) -> PeerClass {
-        match self.state.lock().administrators.contains(&address) {
-            true => PeerClass::Administrator,
-            false => PeerClass::Web,
-        }
-    }
-
-    /// Takes the load of the node, from 0 to 1, and the delay of online users' work in the cluster. Called periodically.
-    pub(super) fn set_load(&self, utilization: f64, cluster_delay: Duration) {
-        self.expire();
-        let now = clock::now();
-        self.update(now, |state| {
-            state.window.set_load(utilization, cluster_delay, state.in_use());
-            state.peers.age(now);
-        });
+        let is_administrator = self.state.lock().administrators.contains(&address);
+        if is_administrator { PeerClass::Administrator } else { PeerClass::Web }
     }
 
     /// Gives an address all its tokens.
     pub(super) fn release(&self, address: IpAddr) {
-        self.update(clock::now(), |state| state.peers.release(network(address)));
+        self.update(|state| state.peers.release(network(address)));
     }
 
-    /// The number of waiting connections.
+    /// The number of connections that wait for their turn.
     pub fn waiting(&self) -> usize {
-        self.state.lock().waiting.len()
+        self.state.lock().connections.waiting.len()
     }
 
-    /// The number of waiting connections outside the networks of [strangers](peers).
+    /// The number of logins that wait at a gate, without the connections from networks of [strangers](peers).
+    /// While online users wait, each step of an admitted login waits too. Those logins then count as well.
     pub(crate) fn waiting_users(&self) -> usize {
         let state = self.state.lock();
-        if state.waiting.is_empty() { 0 } else { state.waiting.len() - state.peers.waiting_strangers() }
+        let connections = match state.connections.waiting.len() {
+            0 => 0,
+            all => all - state.peers.waiting_strangers(),
+        };
+        let delayed = if state.conditions.do_users_wait() { state.backlog.len() } else { 0 };
+
+        connections + delayed.max(state.sessions.waiting.len())
     }
 
-    /// The number of admitted logins without a session, while online users wait. Each of their many steps then waits too.
-    pub(crate) fn delayed(&self) -> usize {
-        let state = self.state.lock();
-        let is_delayed = |it: &&Holder| !it.has_session && !state.peers.has_strangers(it.network);
-        if state.window.do_users_wait { state.held.values().filter(is_delayed).count() } else { 0 }
-    }
-
-    /// The time for which the oldest connection outside the networks of [strangers](peers) has waited.
+    /// The longest present wait at a gate, outside the networks of [strangers](peers).
     pub fn longest_wait(&self) -> Duration {
         let state = self.state.lock();
-        let oldest = state.waiting.oldest(|network| !state.peers.has_strangers(network));
+        let oldest_at = |gate: &GateQueue| gate.waiting.oldest(|network| !state.peers.has_strangers(network));
+
+        let oldest = [&state.connections, &state.sessions].into_iter().filter_map(oldest_at).min();
         oldest.map_or(Duration::ZERO, |since| clock::now().saturating_sub(since))
     }
 
-    fn update(&self, now: Duration, change: impl FnOnce(&mut State)) {
+    /// Changes the state at the present time, and gives the turns that are due.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
-        change(&mut state);
-        state.admit(now);
+        state.advance(clock::now());
+        let result = change(&mut state);
+        state.give_turns();
+        result
     }
 }
 
 impl State {
-    fn in_use(&self) -> Held {
-        Held { all: self.held.len(), ..self.counted }
-    }
-
-    /// Hands out the free permits.
-    fn admit(&mut self, now: Duration) {
-        let permits = match () {
-            () if sabotage::is_on(sabotage::ADMIT_ALL) => usize::MAX / 2,
-            () if self.window.is_paused(now) => 0,
-            () => self.window.permits(),
-        };
-
-        while self.held.len() - self.over_share < permits
-            && let Some((path, number, sender)) =
-                self.waiting.pop(&PeersAt { peers: &self.peers, permits, now }, now)
-        {
-            self.peers.network_mut(path.network()).waiting -= 1;
-            self.peers.count_turn(path, now);
-            self.hold(number, path.network()).expires_at = now + SERVER_WAIT_MAX;
-            // If the connection has just ended, its entry releases the permit.
-            _ = sender.send(now);
+    fn gate_mut(&mut self, gate: Gate) -> &mut GateQueue {
+        match gate {
+            Gate::Connections => &mut self.connections,
+            Gate::Sessions => &mut self.sessions,
         }
     }
 
-    /// The holder of this permit. A missing one is added.
-    fn hold(&mut self, number: u64, network: u64) -> &mut Holder {
-        self.held.entry(number).or_insert_with(|| {
-            let is_over_share = !self.peers.is_below_share(network, self.window.permits());
-            self.over_share += usize::from(is_over_share);
-            self.peers.network_mut(network).held += 1;
-            Holder { network, is_over_share, ..Holder::default() }
-        })
+    fn has_waiting(&self) -> bool {
+        !self.connections.waiting.is_empty() || !self.sessions.waiting.is_empty()
     }
 
-    /// Takes a permit back. Returns whether it was held.
-    fn release(&mut self, number: u64) -> bool {
-        let Some(holder) = self.held.remove(&number) else { return false };
-        self.over_share -= usize::from(holder.is_over_share);
-        self.peers.network_mut(holder.network).held -= 1;
-        true
+    /// Adds a waiting login, and returns its number.
+    fn push(&mut self, gate: Gate, path: Path, turn: oneshot::Sender<()>) -> u64 {
+        self.last_number += 1;
+        let number = self.last_number;
+        let now = self.advanced_at;
+
+        self.gate_mut(gate).waiting.push(path, number, now, turn);
+        if gate == Gate::Connections {
+            self.peers.network_mut(path.network()).waiting += 1;
+        }
+        number
+    }
+
+    /// Removes a login if it still waits.
+    fn remove(&mut self, gate: Gate, path: Path, number: u64) {
+        if self.gate_mut(gate).waiting.remove(path, number).is_some() && gate == Gate::Connections {
+            self.peers.network_mut(path.network()).waiting -= 1;
+        }
+    }
+
+    /// Adjusts the rates, and adds the tokens for the time since the last call.
+    fn advance(&mut self, now: Duration) {
+        let passed = now.saturating_sub(self.advanced_at);
+        self.advanced_at += passed;
+
+        self.backlog.advance(passed);
+        let has_backlog = self.backlog.is_too_long(self.conditions.threads);
+        self.connections.refill(self.budget.rate(self.conditions, has_backlog), passed);
+
+        self.session_rate.advance(passed, self.conditions, !self.sessions.waiting.is_empty());
+        self.sessions.refill(self.session_rate.rate(self.conditions), passed);
+    }
+
+    fn give_turns(&mut self) {
+        let now = self.advanced_at;
+
+        while let Some(path) = self.connections.give_turn(|path| self.peers.has_token(path, now), now) {
+            self.peers.network_mut(path.network()).waiting -= 1;
+            self.peers.count_turn(path, now);
+            self.budget.count_turn();
+        }
+
+        while self.sessions.give_turn(|_| true, now).is_some() {}
     }
 }
 
-/// The entry of a connection, among the waiting ones or among the permits. Dropping it removes the entry.
+/// The place of a login at a gate. Dropping it gives the place up.
 struct QueueEntry {
     queue: Arc<AdmissionQueue>,
+    gate: Gate,
     path: Path,
     number: u64,
-    /// Its element of [`State::accounts`].
-    account: Option<u64>,
+    turn: oneshot::Receiver<()>,
+}
+
+impl QueueEntry {
+    async fn wait(&mut self) {
+        // The queue keeps the sender for as long as this entry exists.
+        _ = (&mut self.turn).await;
+    }
 }
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        self.queue.update(clock::now(), |state| {
-            if let Some(account) = self.account {
-                state.accounts.remove(&account);
-            }
-            if !state.release(self.number) && state.waiting.remove(self.path, self.number).is_some() {
-                state.peers.network_mut(self.path.network()).waiting -= 1;
-            }
-        });
+        self.queue.state.lock().remove(self.gate, self.path, self.number);
     }
 }

@@ -1,6 +1,5 @@
 //! The use of the admission queue by each network and each address. Times are arguments.
 //!
-//! - A network holds at most two thirds of the permits, so its connections cannot keep other networks waiting.
 //! - Each turn takes a token of its address, and a login gives it back. So the rate limit slows only peers that do not log in.
 //!   A connection that leaves before its turn has taken nothing.
 //! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no sign that the node lacks capacity.
@@ -13,7 +12,7 @@ use std::time::Duration;
 use muster_cluster::map::HashMap;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 
-use super::turns::{Eligibility, Path};
+use super::turns::Path;
 use crate::overload::address_limits::{AddressLimit, AddressLimits};
 
 /// An address can use the tokens of this time at once.
@@ -34,22 +33,12 @@ pub(super) struct Peers {
 pub(super) struct Network {
     /// Its connections in the queue.
     pub(super) waiting: usize,
-    /// Its permits.
-    pub(super) held: usize,
     /// Its recent turns.
     turns: u64,
     /// Those among them that have led to a login.
     logins: u64,
     /// One of its addresses has recently used its last token.
     is_at_rate_limit: bool,
-}
-
-/// The peers at one moment.
-pub(super) struct PeersAt<'a> {
-    pub(super) peers: &'a Peers,
-    /// The size of the window.
-    pub(super) permits: usize,
-    pub(super) now: Duration,
 }
 
 impl Network {
@@ -65,11 +54,6 @@ impl Peers {
 
     pub(super) fn network_mut(&mut self, network: u64) -> &mut Network {
         self.networks.entry(network).or_default()
-    }
-
-    /// Whether this network holds less than its share of a window of this size.
-    pub(super) fn is_below_share(&self, network: u64, permits: usize) -> bool {
-        self.networks.get(&network).map_or(0, |it| it.held) < (2 * permits).div_ceil(3)
     }
 
     /// Whether the address of this path has a token, or needs none.
@@ -157,15 +141,5 @@ impl Peers {
     fn rate(&self, address: IpAddr) -> Rate {
         let per_second = self.limits.value(AddressLimit::ConnectionsPerAddressPerSecondMax, address);
         Rate { tokens: per_second.saturating_mul(BURST_SECONDS), period: Duration::from_secs(BURST_SECONDS) }
-    }
-}
-
-impl Eligibility for PeersAt<'_> {
-    fn admits_network(&self, network: u64) -> bool {
-        self.peers.is_below_share(network, self.permits)
-    }
-
-    fn admits_address(&self, path: Path) -> bool {
-        self.peers.has_token(path, self.now)
     }
 }

@@ -92,15 +92,6 @@ pub(crate) fn network_and_address(address: IpAddr) -> (u64, u64) {
     (network, address)
 }
 
-/// Decides which networks and addresses must skip their turns.
-pub(super) trait Eligibility {
-    /// Whether a connection of this network can be admitted now.
-    fn admits_network(&self, network: u64) -> bool;
-
-    /// The same for the address of a path.
-    fn admits_address(&self, path: Path) -> bool;
-}
-
 /// The waiting connections.
 pub(super) struct Turns<T> {
     /// The items by path and number.
@@ -137,9 +128,9 @@ impl<T> Turns<T> {
         self.arrivals.insert(number, (now, path.network()));
     }
 
-    /// Removes the item that has its turn. Returns it with its path and its number.
-    pub(super) fn pop(&mut self, eligibility: &impl Eligibility, now: Duration) -> Option<(Path, u64, T)> {
-        let path = self.next_path(Path([0; LEVELS]), 0, eligibility)?;
+    /// Removes the item that has its turn. Returns it with its path. Paths that are not eligible skip their turns.
+    pub(super) fn pop(&mut self, is_eligible: &impl Fn(Path) -> bool, now: Duration) -> Option<(Path, T)> {
+        let path = self.next_path(Path([0; LEVELS]), 0, is_eligible)?;
         for level in 0..LEVELS {
             self.last_turns.insert((level, path.filled(level, 0)), path.0[level]);
         }
@@ -149,11 +140,11 @@ impl<T> Turns<T> {
         let (since, _) = self.arrivals.get(&oldest.1)?;
         let newest = own.next_back().filter(|_| now.saturating_sub(*since) >= ORDERED_WAIT_MAX);
         let (_, number) = *newest.map_or(oldest, |(key, _)| key);
-        Some((path, number, self.remove(path, number)?))
+        Some((path, self.remove(path, number)?))
     }
 
     /// The eligible path that has the next turn, among those that share the levels of `parent` above `level`.
-    fn next_path(&self, parent: Path, level: usize, eligibility: &impl Eligibility) -> Option<Path> {
+    fn next_path(&self, parent: Path, level: usize, is_eligible: &impl Fn(Path) -> bool) -> Option<Path> {
         let children_from = |least| {
             let first = self.first_child(parent, level, least);
             std::iter::successors(first, |child| self.first_child(parent, level, child.checked_add(1)?))
@@ -164,10 +155,10 @@ impl<T> Turns<T> {
 
         in_turn.find_map(|child| {
             let path = parent.filled(level, child);
-            match level {
-                1 if !eligibility.admits_network(child) => None,
-                0 | 1 => self.next_path(path, level + 1, eligibility),
-                _ => eligibility.admits_address(path).then_some(path),
+            if level + 1 < LEVELS {
+                self.next_path(path, level + 1, is_eligible)
+            } else {
+                is_eligible(path).then_some(path)
             }
         })
     }
@@ -197,25 +188,13 @@ impl<T> Turns<T> {
 mod tests {
     use super::*;
 
-    struct All;
-
-    impl Eligibility for All {
-        fn admits_network(&self, _: u64) -> bool {
-            true
-        }
-
-        fn admits_address(&self, _: Path) -> bool {
-            true
-        }
-    }
-
     /// The order in which these connections leave the queue, by their index.
     fn order(connections: &[(PeerClass, &str)], now: Duration) -> Vec<u64> {
         let mut turns = Turns::default();
         for (number, (class, address)) in (0..).zip(connections) {
-            turns.push(Path::new(*class, address.parse().unwrap()), number, Duration::ZERO, ());
+            turns.push(Path::new(*class, address.parse().unwrap()), number, Duration::ZERO, number);
         }
-        let order = std::iter::from_fn(|| turns.pop(&All, now)).map(|(_, number, ())| number).collect();
+        let order = std::iter::from_fn(|| turns.pop(&|_| true, now)).map(|(_, number)| number).collect();
         assert!(turns.last_turns.is_empty());
         order
     }

@@ -24,7 +24,7 @@ use actix_web::web::{self, Data, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
-use muster_actors::{AcceptedStream, KeyedSemaphore, LoginPermit, PermitHolder};
+use muster_actors::{AcceptedStream, KeyedSemaphore, LoginTurn, PermitHolder};
 use muster_cluster::simulation::Pipe;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -98,8 +98,8 @@ async fn request(
         Err(Some(condition)) => return response.body(refuse(condition)),
         Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
     };
-    let permit = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.permit.take());
-    let permit = permit.filter(|_| body.attribute("sid").is_none());
+    let turn = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.turn.take());
+    let turn = turn.filter(|_| body.attribute("sid").is_none());
     let entry = body.attribute("sid").map(|sid| listener.sessions.all().get(sid).cloned());
     let is_user =
         entry.iter().flatten().any(|(.., is_authenticated)| is_authenticated.load(Ordering::Relaxed));
@@ -109,7 +109,7 @@ async fn request(
         .and_then(|peer| listener.sessions.users.try_acquire(peer.ip()));
     let session = match entry {
         Some(entry) => entry.ok_or("item-not-found"),
-        None => open(&request, &body, &listener, &**backend, permit),
+        None => open(&request, &body, &listener, &**backend, turn),
     };
     let (session, holder, _) = match session {
         Ok(session) => session,
@@ -184,12 +184,12 @@ fn open(
     body: &Body,
     listener: &Data<HttpListener>,
     backend: &dyn Backend,
-    permit: Option<Box<LoginPermit>>,
+    turn: Option<Box<LoginTurn>>,
 ) -> Result<Entry, &'static str> {
     let admitted = listener.admit_stream(backend, request.peer_addr());
     let (system, mut admission) =
         admitted.map_err(|it| if it == TOO_MANY { "policy-violation" } else { NOT_SERVING })?;
-    admission.login = permit;
+    admission.login = turn;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
     let id = HEXLOWER.encode(&id);

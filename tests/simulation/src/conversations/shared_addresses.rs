@@ -118,7 +118,7 @@ fn strangers_of_one_network_neither_delay_other_networks_nor_raise_the_load() {
             assert!(began.elapsed() < Duration::from_millis(200), "{:?}", began.elapsed());
             assert!(scene.nodes.status(0).unwrap().load.level() < 0.1);
         }
-        assert!(scene.nodes.ask(0, |system| system.admission_queue().waiting()).unwrap() > 100);
+        assert!(scene.nodes.status(0).unwrap().load.connections >= 300, "the strangers are still connected");
     });
 }
 

@@ -372,13 +372,22 @@ impl Storm {
     async fn chat(&self, mut connection: Connection, user: &str) -> Result<(), DisconnectReason> {
         let message = burst(&format!("{user}@{DOMAIN}/r"), "chat", 1);
         let mut sent_at = VecDeque::new();
-        let mut next_at = Instant::now();
+        let mut handled = 0;
 
+        // Without stream management, the death of a node can lose a stanza in transit.
+        connection.send(&format!("<enable xmlns='{SM}'/>")).await?;
+        connection.expect("enabled").await?;
+
+        let mut next_at = Instant::now();
         while !self.is_over.get() || !sent_at.is_empty() {
             if let Ok(received) = timeout_at(next_at, connection.receive()).await {
                 let element = received?;
                 if element.attr("type") == Some("error") {
                     return Err(DisconnectReason(element.xml));
+                }
+                handled += usize::from(element.is_stanza());
+                if element.name == "r" {
+                    connection.send(&format!("<a xmlns='{SM}' h='{handled}'/>")).await?;
                 }
                 if element.has("<body>") {
                     let since: Instant = sent_at.pop_front().expect("each message arrives once");
