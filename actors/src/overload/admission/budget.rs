@@ -25,7 +25,9 @@ const COST_INITIAL: Duration = Duration::from_millis(2);
 /// The lowest assumed cost of a turn. A login also causes work that its socket does not measure.
 const COST_MIN: Duration = Duration::from_micros(250);
 /// The number of turns over which the costs are averaged.
-const TURNS_AVERAGED: u32 = 16;
+///
+/// The work of a turn is counted up to a second after the turn. With a short average, that lag makes the rate oscillate.
+const TURNS_AVERAGED: u32 = 128;
 
 /// The moving averages of the cost of a turn.
 ///
@@ -85,7 +87,7 @@ mod tests {
     /// Plays many turns of this cost.
     fn play(budget: &mut Budget, cost_millis: u64, log_in: bool) {
         let cost = Duration::from_millis(cost_millis);
-        for _ in 0..1_000 {
+        for _ in 0..20 * TURNS_AVERAGED {
             budget.count_turn();
             budget.count_work(cost);
             if log_in {
