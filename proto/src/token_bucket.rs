@@ -49,13 +49,6 @@ impl TokenBucket {
         self.full_at = self.full_at.max(micros(now)).saturating_add(rate.micros(tokens));
     }
 
-    /// Takes `tokens`, even if the bucket goes into debt. Returns the time until they are available.
-    pub fn reserve(&mut self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
-        let wait = self.wait_time(tokens, rate, now);
-        self.charge(tokens, rate, now);
-        wait
-    }
-
     /// Takes `tokens` if they are available now.
     pub fn take(&mut self, tokens: u64, rate: &Rate, now: Duration) -> bool {
         let is_there = self.wait_time(tokens, rate, now).is_zero();
