@@ -16,9 +16,11 @@ use super::{Conditions, Rate};
 /// The initial sessions a second, for each core. A core starts about so many sessions with 50 contacts and five rooms.
 const RATE_INITIAL: f64 = 16.0;
 /// The factor by which the rate shrinks in a second.
-const DECREASE: f64 = 0.7;
+///
+/// The delay shows the cost of a session only after several seconds. Larger steps in either direction make the rate oscillate.
+const DECREASE: f64 = 0.9;
 /// The factor by which the rate grows in a second at a node without idle time.
-const INCREASE_MIN: f64 = 1.2;
+const INCREASE_MIN: f64 = 1.1;
 /// The same at a node that is idle for three quarters of the time.
 const INCREASE_MAX: f64 = 16.0;
 /// The largest number by which a long delay divides the rate. So each core starts a session a second in any overload.
@@ -68,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_rate_grows_faster_with_more_idle_time() {
-        for (utilization, expected) in [(0.0, 4_096.0), (0.5, 256.0), (1.0, 23.0)] {
+        for (utilization, expected) in [(0.0, 4_096.0), (0.5, 256.0), (1.0, 19.0)] {
             let conditions = Conditions { utilization, ..Conditions::idle(1) };
             assert_eq!(after(&mut SessionRate { per_second: RATE_INITIAL }, 2, conditions, true), expected);
         }
@@ -77,7 +79,7 @@ mod tests {
     #[test]
     fn an_unused_rate_returns_to_its_initial_value() {
         let mut rate = SessionRate { per_second: 1_000.0 };
-        assert_eq!(after(&mut rate, 12, Conditions::idle(4), false), 4.0 * RATE_INITIAL);
+        assert_eq!(after(&mut rate, 30, Conditions::idle(4), false), 4.0 * RATE_INITIAL);
     }
 
     #[test]
@@ -86,7 +88,7 @@ mod tests {
         let mut rate = SessionRate { per_second: 800.0 };
 
         assert_eq!(after(&mut rate, 0, busy, true), 100.0);
-        assert_eq!(after(&mut rate, 1, busy, true), 70.0);
+        assert_eq!(after(&mut rate, 1, busy, true), 90.0);
         assert_eq!(after(&mut rate, 60, busy, true), 2.0);
 
         let overloaded = Conditions { delay: Duration::from_secs(60), ..busy };
