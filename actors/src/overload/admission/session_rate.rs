@@ -15,13 +15,15 @@ use super::{Conditions, Rate};
 
 /// The initial sessions a second, for each core. A core starts about so many sessions with 50 contacts and five rooms.
 const RATE_INITIAL: f64 = 16.0;
-/// The factor by which the rate shrinks in a second.
+/// The factor by which the rate shrinks in a second while online users wait.
 ///
 /// The delay shows the cost of a session only after several seconds. Larger steps in either direction make the rate oscillate.
 const DECREASE: f64 = 0.9;
+/// The same while no session waits. The next sessions may cost much more than the last ones did.
+const DECREASE_UNUSED: f64 = 0.7;
 /// The factor by which the rate grows in a second at a node without idle time.
 const INCREASE_MIN: f64 = 1.1;
-/// The same at a node that is idle for three quarters of the time.
+/// The same at an idle node.
 const INCREASE_MAX: f64 = 16.0;
 /// The largest number by which a long delay divides the rate. So each core starts a session a second in any overload.
 const EXCESS_MAX: f64 = 16.0;
@@ -43,10 +45,13 @@ impl SessionRate {
 
     /// Adjusts the rate for the time that has passed. `is_needed`: sessions have waited in that time.
     pub(super) fn advance(&mut self, passed: Duration, conditions: Conditions, is_needed: bool) {
-        let factor = if is_needed && !conditions.do_users_wait() {
-            conditions.utilization.powi(-2).clamp(INCREASE_MIN, INCREASE_MAX)
-        } else {
+        let factor = if !is_needed {
+            DECREASE_UNUSED
+        } else if conditions.do_users_wait() {
             DECREASE
+        } else {
+            // This factor would fill the idle time of the node within a second.
+            conditions.utilization.recip().clamp(INCREASE_MIN, INCREASE_MAX)
         };
 
         // After a pause of the process, the conditions are out of date.
@@ -70,7 +75,7 @@ mod tests {
 
     #[test]
     fn the_rate_grows_faster_with_more_idle_time() {
-        for (utilization, expected) in [(0.0, 4_096.0), (0.5, 256.0), (1.0, 19.0)] {
+        for (utilization, expected) in [(0.0, 4_096.0), (0.5, 64.0), (1.0, 19.0)] {
             let conditions = Conditions { utilization, ..Conditions::idle(1) };
             assert_eq!(after(&mut SessionRate { per_second: RATE_INITIAL }, 2, conditions, true), expected);
         }
@@ -79,7 +84,7 @@ mod tests {
     #[test]
     fn an_unused_rate_returns_to_its_initial_value() {
         let mut rate = SessionRate { per_second: 1_000.0 };
-        assert_eq!(after(&mut rate, 30, Conditions::idle(4), false), 4.0 * RATE_INITIAL);
+        assert_eq!(after(&mut rate, 12, Conditions::idle(4), false), 4.0 * RATE_INITIAL);
     }
 
     #[test]
