@@ -66,6 +66,7 @@ jobs:
           - sites
           - soak
           - software
+          - storms
           - suites
     # The tests install programs from Debian 12. Some create network namespaces and mount file systems.
     container:
