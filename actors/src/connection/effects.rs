@@ -182,13 +182,14 @@ impl Socket {
         }
         self.record_login_failure(account, &method, reason);
         self.note_token(None);
+        self.with_turn(LoginTurn::note_failure);
         self.count_failure(account, mechanism, refusal);
     }
 
     /// Derives the keys of a password on another thread. A client that leaves the queue learns nothing, so its attempt does not count.
     fn derive(&mut self, derivation: Derivation, ctx: &mut Context<Self>) {
         self.note_password_test();
-        self.begin_wait_for_server();
+        self.with_turn(LoginTurn::begin_wait_for_hash);
         let (options, domain) =
             (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
         let share = self.login_share();

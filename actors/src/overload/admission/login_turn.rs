@@ -19,7 +19,7 @@ use crate::overload::cpu_quota::thread_time;
 /// The time after a turn in which the node begins to read, and works on a TLS handshake.
 const TURN_TIME: Duration = Duration::from_secs(1);
 /// The input before a session that one turn covers. A login needs about half of it.
-const TURN_BYTES: usize = 4 * 1024;
+pub(super) const TURN_BYTES: usize = 4 * 1024;
 /// A shorter read counts as this number of bytes.
 const READ_BYTES_MIN: usize = 128;
 
@@ -79,6 +79,19 @@ impl LoginTurn {
         let key = account.map_or(self.number, |account| hash64(account.as_str().as_bytes()));
         self.queue.update(|state| state.backlog.begin_wait(key));
         self.backlog_key = Some(key);
+    }
+
+    /// As [`Self::begin_wait`], for the hash of a password.
+    ///
+    /// That wait does not count while most passwords are wrong. Otherwise guesses from many networks would slow down all logins.
+    pub(crate) fn begin_wait_for_hash(&mut self) {
+        let is_guessing = self.queue.state.lock().peers.do_most_logins_fail();
+        if is_guessing { self.end_wait() } else { self.begin_wait(None) }
+    }
+
+    /// An authentication has failed.
+    pub(crate) fn note_failure(&mut self) {
+        self.queue.state.lock().peers.count_failure();
     }
 
     /// The server has answered.
@@ -171,7 +184,7 @@ impl LoginTurn {
         self.queue.update(|state| state.connections.tokens += 1.0);
     }
 
-    /// Runs a TLS handshake on one of the `threads` of an HTTP listener, and counts its time.
+    /// Runs a TLS handshake, or other work before a login, on one of the `threads` of an HTTP listener, and counts its time.
     /// The caller limits that time, which includes the waits for further turns.
     pub async fn run<T>(&mut self, threads: usize, handshake: impl Future<Output = T>) -> T {
         // The budget is a share of all cores. With this weight, it is the same share of the listener's threads.

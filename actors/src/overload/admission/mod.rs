@@ -219,6 +219,22 @@ impl AdmissionQueue {
         Ok(LoginTurn::new(&entry))
     }
 
+    /// Waits for the turns that cover an HTTP request with this number of bytes of XML. Returns the last one.
+    ///
+    /// # Errors
+    /// The request must be refused.
+    pub async fn acquire_for_request(
+        self: &Arc<Self>,
+        address: IpAddr,
+        bytes: usize,
+    ) -> Result<LoginTurn, NotAdmitted> {
+        let next_turn = || self.acquire(PeerClass::Web, address, false, std::future::pending());
+        for _ in 1..bytes.div_ceil(login_turn::TURN_BYTES) {
+            next_turn().await?;
+        }
+        next_turn().await
+    }
+
     fn enter(self: &Arc<Self>, gate: Gate, path: Path) -> QueueEntry {
         let (sender, turn) = oneshot::channel();
         let number = self.update(|state| state.push(gate, path, sender));

@@ -4,6 +4,7 @@
 //!   A connection that leaves before its turn has taken nothing.
 //! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no sign that the node lacks capacity.
 //!   Neither is the waiting of a network in which an address uses up its tokens.
+//! - A network without a login yet is judged by the first turns of all such networks. So an attacker gains nothing from fresh addresses.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,6 +25,12 @@ const HALF_LIFE: Duration = Duration::from_secs(10);
 pub(super) struct Peers {
     limits: Arc<AddressLimits>,
     networks: HashMap<u64, Network>,
+    /// The first turn and the first login of each network.
+    newcomers: Network,
+    /// The recent logins of all networks.
+    logins: u64,
+    /// The recent failed authentications of all networks.
+    failures: u64,
     /// A full bucket needs no entry.
     tokens: HashMap<IpAddr, TokenBucket>,
     halved_at: Duration,
@@ -49,7 +56,15 @@ impl Network {
 
 impl Peers {
     pub(super) fn new(limits: Arc<AddressLimits>) -> Self {
-        Self { limits, networks: HashMap::default(), tokens: HashMap::default(), halved_at: Duration::ZERO }
+        Self {
+            limits,
+            networks: HashMap::default(),
+            newcomers: Network::default(),
+            logins: 0,
+            failures: 0,
+            tokens: HashMap::default(),
+            halved_at: Duration::ZERO,
+        }
     }
 
     pub(super) fn network_mut(&mut self, network: u64) -> &mut Network {
@@ -92,11 +107,18 @@ impl Peers {
         let network = self.network_mut(path.network());
         network.turns += 1;
         network.is_at_rate_limit |= !has_token;
+        if network.turns == 1 && network.logins == 0 {
+            self.newcomers.turns += 1;
+        }
     }
 
     /// A connection of this path has logged in after this number of turns.
     pub(super) fn count_login(&mut self, path: Path, turns: u64) {
-        self.network_mut(path.network()).logins += turns;
+        let network = self.network_mut(path.network());
+        let is_first = network.logins == 0;
+        network.logins += turns;
+        self.newcomers.logins += u64::from(is_first);
+        self.logins += 1;
 
         let rate = self.rate(path.address());
         if let Some(bucket) = self.tokens.get_mut(&path.address()).filter(|_| path.is_rate_limited()) {
@@ -104,14 +126,28 @@ impl Peers {
         }
     }
 
+    /// An authentication has failed.
+    pub(super) fn count_failure(&mut self) {
+        self.failures += 1;
+    }
+
+    /// Whether more than half of the recent authentications have failed.
+    pub(super) fn do_most_logins_fail(&self) -> bool {
+        self.failures > self.logins
+    }
+
     /// Whether fewer than half of the recent turns of this network have led to a login, or it has reached its rate limit.
     pub(super) fn has_strangers(&self, network: u64) -> bool {
-        self.networks.get(&network).is_some_and(Network::has_strangers)
+        self.networks.get(&network).is_some_and(|network| self.consists_of_strangers(network))
+    }
+
+    fn consists_of_strangers(&self, network: &Network) -> bool {
+        network.has_strangers() || (network.logins == 0 && self.newcomers.has_strangers())
     }
 
     /// The number of waiting connections in the networks of strangers.
     pub(super) fn waiting_strangers(&self) -> usize {
-        self.networks.values().filter(|it| it.has_strangers()).map(|it| it.waiting).sum()
+        self.networks.values().filter(|it| self.consists_of_strangers(it)).map(|it| it.waiting).sum()
     }
 
     /// Fills the bucket of an address.
@@ -126,6 +162,11 @@ impl Peers {
         }
 
         self.halved_at = now;
+        self.newcomers.turns /= 2;
+        self.newcomers.logins /= 2;
+        self.logins /= 2;
+        self.failures /= 2;
+
         self.tokens.retain(|_, bucket| !bucket.is_full(now));
         self.networks.retain(|_, network| {
             network.is_at_rate_limit = false;

@@ -156,3 +156,53 @@ async fn the_waiting_of_strangers_is_no_load() {
     let _user = enter(&queue, PeerClass::Client, OTHER_NETWORK);
     assert_eq!(queue.waiting_users(), 1);
 }
+
+#[actix::test]
+async fn the_waiting_of_strangers_in_fresh_networks_is_no_load() {
+    let queue = queue();
+    admitted(&queue, OTHER_NETWORK).await.note_login();
+    close(&queue);
+
+    let addresses = (0..=u8::MAX).map(|network| IpAddr::from([10, 0, network, 1]));
+    let _flood = Vec::from_iter(addresses.map(|address| enter(&queue, PeerClass::Client, address)));
+    assert_eq!(queue.waiting_users(), 256);
+
+    give_turns(&queue, 10);
+    assert_eq!(queue.waiting_users(), 0);
+    assert_eq!(queue.longest_wait(), Duration::ZERO);
+
+    let _user = enter(&queue, PeerClass::Client, OTHER_NETWORK);
+    assert_eq!(queue.waiting_users(), 1);
+}
+
+#[actix::test]
+async fn hashes_form_no_backlog_while_most_passwords_are_wrong() {
+    let queue = queue();
+    let backlog = || queue.state.lock().backlog.len();
+    let mut attacker = admitted(&queue, ATTACKER).await;
+
+    attacker.begin_wait_for_hash();
+    assert_eq!(backlog(), 1);
+
+    attacker.note_failure();
+    attacker.begin_wait_for_hash();
+    assert_eq!(backlog(), 0);
+
+    admitted(&queue, USER).await.note_login();
+    attacker.begin_wait_for_hash();
+    assert_eq!(backlog(), 1);
+}
+
+#[actix::test]
+async fn a_large_request_needs_a_turn_for_each_part() {
+    let queue = queue();
+    close(&queue);
+    let mut request = std::pin::pin!(queue.acquire_for_request(ATTACKER, 2 * login_turn::TURN_BYTES + 1));
+
+    for _ in 0..3 {
+        assert!((&mut request).now_or_never().is_none());
+        give_turns(&queue, 1);
+    }
+
+    assert!(request.now_or_never().unwrap().is_ok());
+}

@@ -26,6 +26,7 @@ use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
 use muster_actors::{AcceptedStream, KeyedSemaphore, LoginTurn, PermitHolder};
 use muster_cluster::simulation::Pipe;
+use muster_proto::options::Limits;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
@@ -47,6 +48,8 @@ const PIPE_BYTES: usize = 16 * 1024;
 const QUEUED_REQUESTS_MAX: usize = 8;
 /// The maximum size of a request before login, in bytes. Afterwards a request can have one stanza of maximum size in addition.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
+/// The start of a request, in bytes. The node parses it for anybody, because it names the session.
+const START_BYTES: usize = 1024;
 /// The condition of a node that takes no new sessions (XEP-0124 §17.2).
 const NOT_SERVING: &str = "system-shutdown";
 
@@ -71,6 +74,16 @@ impl Sessions {
         self.entries.lock()
     }
 
+    /// Whether the start of this request names an authenticated session. The error is that of [`read`].
+    fn is_from_user(&self, bytes: &[u8], limits: &Limits) -> Result<bool, Option<&'static str>> {
+        let tag = Body::parse_tag(&bytes[..bytes.len().min(START_BYTES)], limits);
+        let Some(sid) = tag.as_ref().and_then(|tag| tag.attribute("sid")) else { return Ok(false) };
+
+        let sessions = self.all();
+        let (.., is_authenticated) = sessions.get(sid).ok_or(Some("item-not-found"))?;
+        Ok(is_authenticated.load(Ordering::Relaxed))
+    }
+
     /// Whether an authenticated session has an open request from this address.
     pub(super) fn has_user_at(&self, address: IpAddr) -> bool {
         self.users.is_held(&address)
@@ -93,7 +106,7 @@ async fn request(
 ) -> HttpResponse {
     let Some(mut response) = response(&request, &listener) else { return HttpResponse::Forbidden().finish() };
     let refuse = |condition| body::terminate(Some(condition));
-    let body = match read(&request, payload, &listener, &backend.options().limits).await {
+    let body = match read(&request, payload, &listener, &**backend).await {
         Ok(body) => body,
         Err(Some(condition)) => return response.body(refuse(condition)),
         Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
@@ -130,24 +143,42 @@ async fn request(
 /// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), or `None` if the body is too large.
 async fn read(
     request: &HttpRequest,
+    payload: Payload,
+    listener: &HttpListener,
+    backend: &dyn Backend,
+) -> Result<Body, Option<&'static str>> {
+    let options = backend.options();
+    let limits = &options.limits;
+    let bytes = receive(request, payload, listener, limits).await?;
+    let parse = || Body::parse(&bytes, limits).ok_or(Some("bad-request"));
+    if bytes.len() <= START_BYTES || listener.sessions.is_from_user(&bytes, limits)? {
+        return parse();
+    }
+
+    // Before a login, the parsing of a larger request counts for the budget of logins.
+    let system = backend.system().ok_or(NOT_SERVING)?;
+    let peer = request.peer_addr().ok_or(NOT_SERVING)?;
+    let turn = system.admission_queue().acquire_for_request(peer.ip(), bytes.len()).await;
+    let mut turn = turn.map_err(|_| "policy-violation")?;
+    turn.run(listener.settings.threads, async { parse() }).await
+}
+
+/// Receives the bytes of a body. The error is that of [`read`].
+async fn receive(
+    request: &HttpRequest,
     mut payload: Payload,
     listener: &HttpListener,
-    limits: &muster_proto::options::Limits,
-) -> Result<Body, Option<&'static str>> {
-    let (mut bytes, bytes_max) = (Vec::new(), limits.stanza_bytes_max + SMALL_BYTES_MAX);
+    limits: &Limits,
+) -> Result<Vec<u8>, Option<&'static str>> {
+    let mut bytes = Vec::new();
+    let bytes_max = limits.stanza_bytes_max + SMALL_BYTES_MAX;
     let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
     while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
-        let Some(part) = payload.next().await else {
-            return Body::parse(&bytes, limits).ok_or(Some("bad-request"));
-        };
+        let Some(part) = payload.next().await else { return Ok(bytes) };
         let part = part.map_err(|_| Some("bad-request"))?;
-        if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
-            let tag = Body::parse_tag(&bytes, limits).ok_or(None)?;
-            let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
-            let (.., is_authenticated) = session.ok_or(Some("item-not-found"))?;
-            if !is_authenticated.load(Ordering::Relaxed) {
-                break;
-            }
+        let becomes_large = bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX;
+        if becomes_large && !listener.sessions.is_from_user(&bytes, limits)? {
+            break;
         }
         bytes.extend_from_slice(&part);
     }

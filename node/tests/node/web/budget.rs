@@ -62,6 +62,21 @@ fn bosh_reads_a_large_body_only_after_the_login() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn bosh_does_not_parse_the_payload_of_an_unknown_session() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, clear, _) = node(folder.path());
+    let malformed = format!("{}</b>", "<a/>".repeat(4_000));
+
+    let unknown = post(clear, &format!("sid='unknown' rid='2'>{malformed}"));
+    assert!(unknown.contains("item-not-found"), "{unknown}");
+
+    let new = post(clear, &format!("to='capulet.lit' rid='1'>{malformed}"));
+    assert!(new.contains("bad-request"), "{new}");
+    running.stop().unwrap();
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn unfinished_bodies_of_one_address_hold_only_its_share_of_the_memory() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
