@@ -35,8 +35,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.testbed.nodes[node].run(&["restore", backup])?;
 
     let last_commit_at = injection.testbed.commits().pop().map(|commit| commit.at).unwrap_or_default();
-    let restore = Restore { at: injection.now(), last_commit_at };
-    injection.history().restores.push(restore);
+    injection.history().restores.push(Restore { last_commit_at });
 
     injection.start_all(&all)?;
     injection.testbed.wait_until_ready(&all)?;

@@ -92,8 +92,6 @@ pub struct Change {
 /// The restore of a backup into an empty store. The epochs begin again after it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Restore {
-    /// The time since the start of the run.
-    pub at: Duration,
     /// The time stamp of the last earlier [`Commit`].
     pub last_commit_at: String,
 }

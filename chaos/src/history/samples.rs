@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_testbed::Member;
 use serde::Serialize;
 
-/// The state of all nodes at one time.
+/// The last known state of all nodes at one time. The status of a node can be older than that time.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sample {
     /// The time since the start of the run.
@@ -19,6 +19,8 @@ pub struct Sample {
 pub struct NodeSample {
     /// The process id.
     pub pid: u32,
+    /// The number of restores before the start of that process. The epochs begin again after each restore.
+    pub restores: usize,
     /// Whether the node reports that it is ready.
     pub ready: bool,
     /// The epoch of the node's active view.

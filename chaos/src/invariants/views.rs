@@ -23,11 +23,10 @@ fn one_per_epoch(history: &History, _: &RunConditions) -> Vec<String> {
     let mut views = HashMap::new();
     let mut found = Vec::new();
     for sample in &history.samples {
-        let restores = history.restores.partition_point(|it| it.at < sample.at);
         for (node, seen) in sample.nodes.iter().enumerate() {
             let Some(seen) = seen.as_ref().filter(|seen| seen.view_epoch > 0) else { continue };
             let (first, members) =
-                views.entry((restores, seen.view_epoch)).or_insert_with(|| (node, seen.members.clone()));
+                views.entry((seen.restores, seen.view_epoch)).or_insert_with(|| (node, seen.members.clone()));
             if *members != seen.members {
                 found.push(format!(
                     "{:.2} s: nodes {first} and {node} both know epoch {}, with other members",
@@ -81,6 +80,17 @@ mod tests {
     #[test]
     fn two_views_of_one_epoch_are_noticed() {
         let history = samples(vec![vec![seen(4, "up"), seen(4, "up")], vec![seen(5, "up"), seen(4, "down")]]);
+        assert_eq!(one_per_epoch(&history, &terms()).len(), 1);
+    }
+
+    #[test]
+    fn the_epochs_of_a_restored_store_are_checked_separately() {
+        let restored = |state| seen(4, state).map(|seen| NodeSample { restores: 1, ..seen });
+
+        let history = samples(vec![vec![seen(4, "down"), restored("up")]]);
+        assert_eq!(one_per_epoch(&history, &terms()).len(), 0);
+
+        let history = samples(vec![vec![restored("down"), restored("up")]]);
         assert_eq!(one_per_epoch(&history, &terms()).len(), 1);
     }
 

@@ -37,7 +37,9 @@ impl Monitor {
         };
         let mut threads = Vec::new();
         for (number, observer) in testbed.observers().into_iter().enumerate() {
-            let (over, last) = (over.clone(), last.clone());
+            let over = over.clone();
+            let last = last.clone();
+            let history = shared_history.clone();
             threads.push(thread("look", move || {
                 let mut looks = 0u32;
                 let mut metrics = None;
@@ -47,7 +49,7 @@ impl Monitor {
                         metrics = observer.pid().and_then(|_| observer.metrics().ok());
                     }
                     looks += 1;
-                    let seen = sample(&observer, metrics.as_ref());
+                    let seen = sample(&observer, metrics.as_ref(), &history);
                     last.lock().expect("the lock is not poisoned")[number] = seen;
                     std::thread::sleep(every);
                 }
@@ -70,12 +72,19 @@ fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<J
     std::thread::Builder::new().name(name.into()).spawn(work)
 }
 
-fn sample(observer: &StatusClient, metrics: Option<&Metrics>) -> Option<NodeSample> {
+fn sample(observer: &StatusClient, metrics: Option<&Metrics>, history: &SharedHistory) -> Option<NodeSample> {
     let pid = observer.pid()?;
+    let restores = history.write().restores.len();
     let status = observer.status().ok()?;
+    // No process runs during a restore. So the status and the count belong together if the same process still runs.
+    if observer.pid() != Some(pid) {
+        return None;
+    }
+
     let metric = |name| metrics.and_then(|all| all.sum(name)).map(|sum| sum as u64);
     Some(NodeSample {
         pid,
+        restores,
         ready: observer.readiness().is_ok(),
         epoch: status.epoch,
         view_epoch: status.view_epoch,
