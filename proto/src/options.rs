@@ -301,6 +301,7 @@ crate::with_defaults! {
         /// New accounts from one IP address in a day, except those that an administrator has invited. It may be 0.
         pub registrations_per_address_max: u32 = 20,
         /// Networks in which many users share each address: see [`Limits::address_factor`].
+        #[serde(deserialize_with = "crate::networks::deserialize")]
         pub shared_networks: Vec<IpNet>,
 
         /// Concurrent resources of one account.

@@ -24,6 +24,7 @@ muster_proto::with_defaults! {
         /// The name server to ask, `address:port`, instead of those of the system. Muster trusts its DNSSEC validation.
         pub name_server: Option<SocketAddr>,
         /// Private networks in which DNS records of other servers may point.
+        #[serde(deserialize_with = "muster_proto::networks::deserialize")]
         pub private_networks: Vec<IpNet>,
         /// The required authentication of other servers.
         pub certificates: Certificates = Certificates::Wanted,

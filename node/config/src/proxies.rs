@@ -2,10 +2,6 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
-
 use super::error::ConfigErrors;
 use super::sections::{Kind, Listener, ListenerTls};
 use super::service::Service;
@@ -38,16 +34,6 @@ impl Listener {
     pub fn needs_proxy_tls(&self) -> bool {
         self.has_http_proxies() && self.encryption() == ListenerTls::None && self.takes_secrets()
     }
-}
-
-/// Reads a list of networks. An address without a prefix length is a network of one address.
-pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
-    let parse = |text: &String| {
-        text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).map_err(|_| {
-            D::Error::custom(format!("{text:?} is neither an IP address nor a network such as 10.0.0.0/24"))
-        })
-    };
-    Vec::<String>::deserialize(deserializer)?.iter().map(parse).collect()
 }
 
 /// Checks that `proxies` and `proxy_protocol` fit together.

@@ -125,7 +125,7 @@ muster_proto::with_defaults! {
         /// Whether the limits for each IP address apply.
         pub rate_limited: bool = true,
         /// The load balancers and reverse proxies that may name the address of a client.
-        #[serde(deserialize_with = "super::proxies::networks")]
+        #[serde(deserialize_with = "muster_proto::networks::deserialize")]
         pub proxies: Vec<IpNet>,
         /// Whether each connection of a proxy begins with a PROXY header. Otherwise proxies use `X-Forwarded-For`.
         pub proxy_protocol: bool = false,
