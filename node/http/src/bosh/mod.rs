@@ -52,6 +52,8 @@ const SMALL_BYTES_MAX: usize = 64 * 1024;
 const START_BYTES: usize = 1024;
 /// The condition of a node that takes no new sessions (XEP-0124 §17.2).
 const NOT_SERVING: &str = "system-shutdown";
+/// The condition for a session that does not exist, or has ended (XEP-0124 §17.2).
+const NO_SESSION: &str = "item-not-found";
 
 /// The queue of a session, the holder of the memory for its bodies, and whether its client has authenticated.
 type Entry = (mpsc::Sender<Request>, PermitHolder, Arc<AtomicBool>);
@@ -80,7 +82,7 @@ impl Sessions {
         let Some(sid) = tag.as_ref().and_then(|tag| tag.attribute("sid")) else { return Ok(false) };
 
         let sessions = self.all();
-        let (.., is_authenticated) = sessions.get(sid).ok_or(Some("item-not-found"))?;
+        let (.., is_authenticated) = sessions.get(sid).ok_or(NO_SESSION)?;
         Ok(is_authenticated.load(Ordering::Relaxed))
     }
 
@@ -105,12 +107,26 @@ async fn request(
     backend: Data<dyn Backend>,
 ) -> HttpResponse {
     let Some(mut response) = response(&request, &listener) else { return HttpResponse::Forbidden().finish() };
-    let refuse = |condition| body::terminate(Some(condition));
-    let body = match read(&request, payload, &listener, &**backend).await {
-        Ok(body) => body,
-        Err(Some(condition)) => return response.body(refuse(condition)),
-        Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
+
+    let (status, condition) = match answer(&request, payload, &listener, &**backend).await {
+        Ok(body) => return response.body(body),
+        // With this status, a proxy tries another node.
+        Err(Some(NOT_SERVING)) => (StatusCode::SERVICE_UNAVAILABLE, NOT_SERVING),
+        Err(Some(condition)) => (StatusCode::OK, condition),
+        Err(None) => (StatusCode::PAYLOAD_TOO_LARGE, "policy-violation"),
     };
+    response.status(status).body(body::terminate(Some(condition)))
+}
+
+/// Passes a request to its session, and returns the body of the response. The error is that of [`read`].
+async fn answer(
+    request: &HttpRequest,
+    payload: Payload,
+    listener: &Data<HttpListener>,
+    backend: &dyn Backend,
+) -> Result<String, Option<&'static str>> {
+    let body = read(request, payload, listener, backend).await?;
+
     let turn = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.turn.take());
     let turn = turn.filter(|_| body.attribute("sid").is_none());
     let entry = body.attribute("sid").map(|sid| listener.sessions.all().get(sid).cloned());
@@ -120,24 +136,15 @@ async fn request(
         .peer_addr()
         .filter(|_| is_user)
         .and_then(|peer| listener.sessions.users.try_acquire(peer.ip()));
-    let session = match entry {
-        Some(entry) => entry.ok_or("item-not-found"),
-        None => open(&request, &body, &listener, &**backend, turn),
+    let (session, holder, _) = match entry {
+        Some(entry) => entry.ok_or(NO_SESSION)?,
+        None => open(request, &body, listener, backend, turn)?,
     };
-    let (session, holder, _) = match session {
-        Ok(session) => session,
-        // With this status, a proxy tries another node.
-        Err(NOT_SERVING) => {
-            return response.status(StatusCode::SERVICE_UNAVAILABLE).body(refuse(NOT_SERVING));
-        }
-        Err(condition) => return response.body(refuse(condition)),
-    };
+
     let (reply, answered) = oneshot::channel();
-    if session.send(Request { body, memory: exchange::take_memory(&request, &holder), reply }).await.is_err()
-    {
-        return response.body(refuse("item-not-found"));
-    }
-    response.body(answered.await.unwrap_or_else(|_| refuse("item-not-found")))
+    let memory = exchange::take_memory(request, &holder);
+    session.send(Request { body, memory, reply }).await.map_err(|_| NO_SESSION)?;
+    answered.await.map_err(|_| Some(NO_SESSION))
 }
 
 /// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), or `None` if the body is too large.
