@@ -383,26 +383,43 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
     assert!(hears(&mut clients[0], "</stream:stream>").await.contains("<resource-constraint"));
 }
 
+/// A client that has sent this input. Its connection passes the admission queue.
+async fn queued_client(context: &Arc<NodeContext>, input: &str) -> TcpStream {
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
+    client.write_all(input.as_bytes()).await.unwrap();
+
+    let (tcp, peer) = port.accept().unwrap();
+    let admission = crate::Admission::unlimited(peer.ip());
+    let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, false, None));
+    let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
+    super::admission::admit(context, connection);
+    client
+}
+
+#[actix::test]
+async fn the_admission_queue_counts_a_wrong_password() {
+    use crate::overload::admission::tests::do_most_logins_fail;
+
+    let context = context(Limits::default()).await;
+    let guess = words().replace("AHJvbWVvAHIwbTMw", "AHJvbWVvAHdyb25n");
+    let (guess, _) = guess.split_once("</auth>").unwrap();
+
+    let mut client = queued_client(&context, &format!("{guess}</auth>")).await;
+    hears(&mut client, "<not-authorized").await;
+
+    assert!(do_most_logins_fail(&context.overload.admission));
+}
+
 #[actix::test]
 async fn a_new_session_waits_for_its_turn_and_a_client_that_leaves_gives_up_its_place() {
     use crate::overload::admission::tests::{close_sessions, give_turns};
 
     let context = context(Limits::default()).await;
     let queue = &context.overload.admission;
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     close_sessions(queue);
 
-    let mut clients = Vec::new();
-    for _ in 0..2 {
-        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
-        client.write_all(words().as_bytes()).await.unwrap();
-        let (tcp, peer) = port.accept().unwrap();
-        let admission = crate::Admission::unlimited(peer.ip());
-        let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, false, None));
-        let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
-        super::admission::admit(&context, connection);
-        clients.push(client);
-    }
+    let mut clients = vec![queued_client(&context, &words()).await, queued_client(&context, &words()).await];
 
     for waiting in [2, 1] {
         clients.truncate(waiting);

@@ -24,6 +24,12 @@ fn an_exempt_account_has_a_normal_and_reserved_address() {
 }
 
 #[test]
+fn a_list_of_networks_accepts_a_single_address() {
+    let config = parse(&format!("{LEAST}[limits]\nshared_networks = [\"192.0.2.1\"]\n"), &[]).unwrap();
+    assert_eq!(config.options.limits.shared_networks, ["192.0.2.1/32".parse().unwrap()]);
+}
+
+#[test]
 fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
     let text = "[node]\nid = \"A B\"\nwieght = 2\nweight = \"x\"\n\n[[listener]]\nkind = \"client\"\n\
                 address = \"0.0.0.0:5222\"\ntls = \"none\"\n[limits]\nstanza_bytes_max = 10\n[nodes]\n";

@@ -42,6 +42,11 @@ pub(crate) fn give_turns(queue: &AdmissionQueue, count: u32) {
     state.sessions.tokens = f64::NEG_INFINITY;
 }
 
+/// Whether the queue has counted more failures than logins.
+pub(crate) fn do_most_logins_fail(queue: &AdmissionQueue) -> bool {
+    queue.state.lock().peers.do_most_logins_fail()
+}
+
 fn enter(queue: &Arc<AdmissionQueue>, class: PeerClass, address: IpAddr) -> QueueEntry {
     queue.enter(Gate::Connections, Path::new(class, address))
 }

@@ -250,6 +250,37 @@ fn bosh_loses_nothing_when_a_held_request_is_closed() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn large_bosh_requests_of_a_stranger_wait_in_the_admission_queue() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, address, _) = node(folder.path());
+    let system = running.system().unwrap();
+    let body = " ".repeat(60_000);
+    let request =
+        format!("POST /http-bind HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n{body}");
+
+    // The only connection has had its own turn, so only its requests can wait.
+    let mut stream = dial(address);
+    let mut exchange = move || {
+        stream.write_all(request.as_bytes()).unwrap();
+        until(&mut stream, "bad-request");
+    };
+    exchange();
+
+    let (is_running, has_ended) = std::sync::mpsc::channel::<()>();
+    let stranger = std::thread::spawn(move || {
+        while has_ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+            exchange();
+        }
+    });
+    muster_kit::wait_until(|| system.admission_queue().waiting() > 0);
+
+    drop(is_running);
+    stranger.join().unwrap();
+    running.stop().unwrap();
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn a_bosh_session_ends_with_a_wrong_request_id() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
