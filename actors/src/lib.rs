@@ -44,7 +44,7 @@ pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::address_limits::{AddressLimit, LimitedAddress, network};
-pub use overload::admission::{AdmissionQueue, LoginTurn, NotAdmitted, PeerClass};
+pub use overload::admission::{AdmissionQueue, LoginTurn, NotAdmitted, PeerClass, network_and_address};
 pub use overload::failed_logins::{Attempt, LoginSource, Secret};
 pub use overload::json;
 pub use overload::planned::pause_after;

@@ -1,4 +1,5 @@
 //! The budget of each client address on an HTTP listener: a rate of input, and a share of the memory for bodies.
+//! Its network has a rate too, so the addresses of one network cannot occupy a thread together.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -6,7 +7,7 @@ use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use muster_actors::{NetworkLimit, NetworkPermit, PermitHolder, network};
+use muster_actors::{NetworkLimit, NetworkPermit, PermitHolder, network_and_address};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -19,12 +20,16 @@ use super::server::Backend;
 const MIB: usize = 1024 * 1024;
 /// The input of one address: 4 MiB in a second, and 16 MiB at once.
 const RATE: Rate = Rate { tokens: 16 * MIB as u64, period: Duration::from_secs(4) };
-/// The longest delay by [`RATE`]. Input that would wait longer is refused.
+/// The input of one network.
+const NETWORK_RATE: Rate = Rate { tokens: 4 * RATE.tokens, ..RATE };
+/// The longest delay by these rates. Input that would wait longer is refused.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The cost of a new connection, in bytes.
 pub(super) const CONNECTION_BYTES: usize = 16 * 1024;
 /// The cost of a request in addition to its size, in bytes.
 pub(super) const REQUEST_BYTES: usize = 8 * 1024;
+/// The further cost of each byte that is parsed as XML, in bytes. A network then gets a quarter of a thread for costly XML.
+const XML_FACTOR: usize = 32;
 /// The memory for which one permit pays, in bytes. A smaller body needs none, so small requests work during an attack.
 pub(super) const PERMIT_BYTES: usize = 16 * 1024;
 /// The memory for the bodies of requests and responses, in bytes.
@@ -46,10 +51,17 @@ pub(super) enum BodyKind {
     File,
 }
 
+/// The owner of a token bucket, with its number from [`network_and_address`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Sender {
+    Network(u64),
+    Address(u64, u64),
+}
+
 /// The budgets of all addresses on one listener.
 pub(super) struct Budget {
     /// `None`: the listener has no rate limits.
-    rates: Option<Mutex<HashMap<IpAddr, TokenBucket>>>,
+    rates: Option<Mutex<HashMap<Sender, TokenBucket>>>,
     /// The source of `limits.shared_networks`, once the listener runs.
     pub(super) backend: OnceLock<Weak<dyn Backend>>,
     since: Instant,
@@ -68,13 +80,16 @@ impl Budget {
         }
     }
 
-    /// Charges input to an address, and waits until its rate allows that input. Returns the delay.
+    /// Charges input to an address, and waits until its rate and that of its network allow that input. Returns the delay.
     pub(super) async fn charge(&self, address: IpAddr, bytes: usize) -> Result<Duration, Refusal> {
         let wait = self.reserve(address, bytes as u64);
         if !wait.is_zero() {
             count_excess("rate");
             if wait > WAIT_MAX {
-                return Err((StatusCode::TOO_MANY_REQUESTS, "this address sends too much: try again later"));
+                return Err((
+                    StatusCode::TOO_MANY_REQUESTS,
+                    "this address or its network sends too much: try again later",
+                ));
             }
             sleep(wait).await;
         }
@@ -88,15 +103,22 @@ impl Budget {
 
         let (mut rates, now) = (rates.lock(), self.since.elapsed());
         // The map grows only if its entries are still needed.
-        if rates.len() == rates.capacity() {
+        if rates.len() + 2 > rates.capacity() {
             rates.retain(|_, bucket| !bucket.is_full(now));
             let needed = rates.len();
             rates.reserve(needed);
         }
-        let bucket = rates.entry(network(address)).or_default();
-        let wait = bucket.wait_time(bytes, &RATE, now);
+
+        let (network, address) = network_and_address(address);
+        let limits = [(Sender::Network(network), NETWORK_RATE), (Sender::Address(network, address), RATE)];
+        let waits =
+            limits.iter().map(|(sender, rate)| rates.entry(*sender).or_default().wait_time(bytes, rate, now));
+        let wait = waits.max().unwrap_or_default();
+
         if wait <= WAIT_MAX {
-            bucket.charge(bytes, &RATE, now);
+            for (sender, rate) in &limits {
+                rates.entry(*sender).or_default().charge(bytes, rate, now);
+            }
         }
         wait
     }
@@ -124,6 +146,11 @@ impl Budget {
     }
 }
 
+/// The cost of parsing this number of bytes as XML. It is at most one burst, so a stanza of any permitted size can pass.
+pub(super) fn xml_cost(bytes: usize) -> usize {
+    (XML_FACTOR * bytes).min(RATE.tokens as usize)
+}
+
 /// Counts a delay or a refusal by a limit.
 pub(super) fn count_excess(limit: &'static str) {
     muster_http_over_budget_total(limit).increment(1);
@@ -148,5 +175,16 @@ mod tests {
         assert!((0..10).all(|_| charge("2001:db8::1", 4 * MIB).now_or_never().is_none()));
         assert!(charge("2001:db8::1", 4 * MIB).await.is_err());
         assert_eq!(charge("192.0.2.1", MIB).await, Ok(Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_addresses_of_a_network_share_a_rate() {
+        let budget = Budget::new(true);
+        for host in 1..=4 {
+            assert_eq!(budget.charge([192, 0, 2, host].into(), 16 * MIB).await, Ok(Duration::ZERO));
+        }
+
+        assert_eq!(budget.charge([198, 51, 100, 1].into(), 16 * MIB).await, Ok(Duration::ZERO));
+        assert_eq!(budget.charge([192, 0, 2, 5].into(), 16 * MIB).await, Ok(Duration::from_secs(1)));
     }
 }

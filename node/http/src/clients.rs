@@ -74,6 +74,15 @@ impl Clients {
         limit.try_acquire(client, total_max.div_ceil(2), total_max)
     }
 
+    /// The permit for a connection, or for a request behind a proxy. A refusal is counted.
+    fn acquire_connection(&self, client: (IpAddr, &PermitHolder)) -> Option<NetworkPermit> {
+        let permit = self.acquire(&self.permits, 1, client);
+        if permit.is_none() {
+            count_excess("connections");
+        }
+        permit
+    }
+
     /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
     /// permit, because its connections carry the requests of many clients.
     pub(crate) async fn admit(
@@ -88,7 +97,7 @@ impl Clients {
         if self.settings.is_proxy(peer.ip()) {
             peer = proxy_protocol::client(tcp, peer).await?;
         }
-        let permit = self.acquire(&self.permits, 1, (peer.ip(), holder))?;
+        let permit = self.acquire_connection((peer.ip(), holder))?;
         self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
         Some((peer, Some(permit)))
     }
@@ -132,7 +141,7 @@ impl Clients {
         let client = self.forwarded_for(head, proxy.ip()).ok_or(INVALID_ADDRESS);
         let client = client.inspect_err(|(_, why)| proxy_protocol::report(proxy, why))?;
         head.peer_addr = Some(SocketAddr::new(client, 0));
-        self.acquire(&self.permits, 1, (client, holder)).map(Some).ok_or(TOO_MANY)
+        self.acquire_connection((client, holder)).map(Some).ok_or(TOO_MANY)
     }
 
     /// Whether the connections of this peer carry the requests of many clients.

@@ -37,7 +37,7 @@ use budget::Budget;
 pub use login_turn::LoginTurn;
 use peers::Peers;
 use session_rate::SessionRate;
-pub(crate) use turns::network_and_address;
+pub use turns::network_and_address;
 use turns::{Path, Turns};
 
 // queue: New connections, before TLS | {WAIT_MAX} of waiting | classes, networks and addresses in turn; in a standing queue the newest of an address first | – | The connection is refused. One that closes costs nothing.

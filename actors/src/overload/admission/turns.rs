@@ -87,7 +87,7 @@ impl Path {
 }
 
 /// The numbers of the network and of the address by which a peer takes its turns.
-pub(crate) fn network_and_address(address: IpAddr) -> (u64, u64) {
+pub fn network_and_address(address: IpAddr) -> (u64, u64) {
     let Path([_, network, address]) = Path::new(PeerClass::Client, address);
     (network, address)
 }

@@ -158,7 +158,10 @@ async fn read(
     let limits = &options.limits;
     let bytes = receive(request, payload, listener, limits).await?;
     let parse = || Body::parse(&bytes, limits).ok_or(Some("bad-request"));
+
+    // The limits of a session see only valid requests, so the client's address pays for the parsing.
     if bytes.len() <= START_BYTES || listener.sessions.is_from_user(&bytes, limits)? {
+        exchange::charge_xml(request, bytes.len()).await.map_err(|_| "policy-violation")?;
         return parse();
     }
 
