@@ -2,14 +2,14 @@
 //! reports the progress of the login to its turn.
 
 use std::io::Write;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::simulation;
 use muster_proto::machine::SessionRequest;
-use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
+use muster_proto::stream::{Input, Profile, StreamCondition, StreamError, Timeout};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -22,40 +22,53 @@ use crate::overload::admission::{LoginTurn, NotAdmitted, PeerClass};
 /// The interval at which a waiting connection without a TCP socket is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts the actor of a connection when the queue admits it. A drain waits for the connection meanwhile.
+/// Starts the actor of a connection when the queue admits it. From its first input on, a drain waits for the connection.
 pub fn admit(context: &Arc<NodeContext>, mut connection: Connection) {
     // A site that relays a client has applied the rate of its address.
     let is_relayed = matches!(connection.transport, AcceptedStream::Relay(..));
     let is_rate_limited = connection.listener.rate_limited && !is_relayed;
     connection.admission.login.take_if(|turn| is_rate_limited && !turn.take_token());
-    if connection.admission.login.is_some() {
-        return SocketRegistry::open(context, connection);
+    if let Some(turn) = connection.admission.login.take() {
+        return open(context, connection, turn);
     }
+
     let executor = context.executors[simulation::random() as usize % context.executors.len()].clone();
-    let (context, guard) = (context.clone(), context.lifecycle.connection_guard());
+    let mut guard = has_input(&connection.transport).then(|| context.lifecycle.connection_guard());
+    let context = context.clone();
     let admitted = async move {
-        let (class, address) = (class_of(&connection), connection.admission.address);
-        let turn = context.overload.admission.acquire(
-            class,
-            address,
-            is_rate_limited,
-            closed(&mut connection.transport),
-        );
+        let queue = &context.overload.admission;
+        let class = class_of(&connection);
+        let address = connection.admission.address;
+
+        let turn = async {
+            if guard.is_none() {
+                let time_max = context.options.load().limits.login_time();
+                queue.wait_for_input(time_max, first_input(&mut connection.transport)).await?;
+                guard = Some(context.lifecycle.connection_guard());
+            }
+            queue.acquire(class, address, is_rate_limited, closed(&mut connection.transport)).await
+        };
         let outcome = match connection.admission.evictable() {
             Some(holder) => holder.run(turn).await,
             None => Ok(turn.await),
         };
+
         match outcome {
-            Ok(Ok(turn)) => {
-                connection.admission.login = Some(Box::new(turn));
-                SocketRegistry::open(&context, connection);
-            }
+            Ok(Ok(turn)) => open(&context, connection, Box::new(turn)),
             Ok(Err(NotAdmitted::Left)) => {}
-            Ok(Err(NotAdmitted::TimedOut)) | Err(_) => refuse(&context, connection),
+            Ok(Err(NotAdmitted::Silent)) => refuse(&context, connection, Input::Timeout(Timeout::Login)),
+            Ok(Err(NotAdmitted::TimedOut)) | Err(_) => {
+                refuse(&context, connection, Input::End(too_many_logins()))
+            }
         }
         drop(guard);
     };
     executor.run(|| drop(actix_rt::spawn(admitted)));
+}
+
+fn open(context: &Arc<NodeContext>, mut connection: Connection, turn: Box<LoginTurn>) {
+    connection.admission.begin_login(turn);
+    SocketRegistry::open(context, connection);
 }
 
 fn class_of(connection: &Connection) -> PeerClass {
@@ -66,6 +79,29 @@ fn class_of(connection: &Connection) -> PeerClass {
         (_, Profile::Server) => PeerClass::Server,
         (_, Profile::Component) => PeerClass::Component,
     }
+}
+
+/// Whether the peer has sent anything. On the other transports, the peer has already sent a request.
+fn has_input(transport: &AcceptedStream) -> bool {
+    match transport {
+        AcceptedStream::Tcp(tcp) => rustix::io::ioctl_fionread(tcp) != Ok(0),
+        _ => true,
+    }
+}
+
+/// Completes when the peer has sent anything, or has closed the connection.
+async fn first_input(transport: &mut AcceptedStream) {
+    if let AcceptedStream::Tcp(tcp) = transport
+        && let Some(events) = watch_input(tcp)
+    {
+        drop(events.readable().await);
+    }
+}
+
+/// Registers a socket with this runtime, until the result is dropped.
+fn watch_input(tcp: &std::net::TcpStream) -> Option<AsyncFd<BorrowedFd<'_>>> {
+    #[expect(deprecated, reason = "the borrowed descriptor stays open, and the successor is unsafe")]
+    AsyncFd::with_interest(tcp.as_fd(), Interest::READABLE).ok()
 }
 
 /// Completes when the peer has closed the connection.
@@ -84,8 +120,7 @@ async fn closed(transport: &mut AcceptedStream) {
 
 /// Completes when the peer has closed a connection, without reading from it. The socket must not be registered with this runtime.
 pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
-    #[expect(deprecated, reason = "the borrowed descriptor stays open, and the successor is unsafe")]
-    let Ok(events) = AsyncFd::with_interest(tcp.as_fd(), Interest::READABLE) else { return };
+    let Some(events) = watch_input(tcp) else { return };
     while let Ok(mut event) = events.readable().await
         && !event.ready().is_read_closed()
     {
@@ -93,15 +128,15 @@ pub async fn closed_by_peer(tcp: &std::net::TcpStream) {
     }
 }
 
-/// Tells a peer that expects XML why its connection ends (RFC 6120 §4.9.3.17). Other peers would need a TLS handshake for that.
-fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connection) {
+/// Tells a peer that expects XML why its connection ends (RFC 6120 §4.9). Other peers would need a TLS handshake for that.
+fn refuse(context: &NodeContext, Connection { transport, listener, .. }: Connection, end: Input<'_>) {
     let (AcceptedStream::Tcp(mut tcp), ListenerTls::StartTls | ListenerTls::None) = (transport, listener.tls)
     else {
         return;
     };
     let (mut stream, mut effects) =
         (new_stream(&listener, None, muster_proto::stream::Channel::Clear), Vec::new());
-    stream.handle(Input::End(too_many_logins()), &context.env(&context.options.load()), &mut effects);
+    stream.handle(end, &context.env(&context.options.load()), &mut effects);
     for effect in effects {
         if let muster_proto::stream::Effect::Write(bytes) = effect {
             // The buffer of a new connection has room, and the connection ends in any case.

@@ -182,7 +182,6 @@ impl Socket {
         }
         self.record_login_failure(account, &method, reason);
         self.note_token(None);
-        self.with_turn(LoginTurn::note_failure);
         self.count_failure(account, mechanism, refusal);
     }
 

@@ -127,7 +127,7 @@ impl Socket {
             return;
         }
 
-        self.with_turn(|turn| turn.note_login());
+        self.with_turn(|turn| turn.note_login(Some(account)));
         if self.listener.rate_limited {
             self.context.overload.failed_logins.note_login(self.login_source(), account);
         }
@@ -139,6 +139,7 @@ impl Socket {
         let is_guess = refusal.is_guess || (has_verifier && refusal.failure == Failure::TemporaryAuthFailure);
         if is_guess {
             crate::runtime::metrics::muster_login_failures_total().increment(1);
+            self.with_turn(|turn| turn.note_failure());
         }
         // `verify_bearer` counts bearer tokens.
         if !is_guess || !self.listener.rate_limited || mechanism == Mechanism::OAuthBearer.name() {

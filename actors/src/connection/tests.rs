@@ -354,19 +354,9 @@ async fn one_turn_covers_a_message_behind_many_acknowledgements() {
 #[actix::test]
 async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its_time_is_over() {
     let context = context(Limits::default()).await;
-    let (queue, port) = (&context.overload.admission, std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let queue = &context.overload.admission;
     crate::overload::admission::tests::close(queue);
-    let mut clients = Vec::new();
-    for _ in 0..2 {
-        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
-        client.write_all(words().as_bytes()).await.unwrap();
-        let (tcp, peer) = port.accept().unwrap();
-        let admission = crate::Admission::unlimited(peer.ip());
-        let listener = Arc::new(super::ClientListener::new(super::ListenerTls::StartTls, false, None));
-        let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
-        super::admission::admit(&context, connection);
-        clients.push(client);
-    }
+    let mut clients = vec![queued_client(&context, &words()).await, queued_client(&context, &words()).await];
     for waiting in [2, 1] {
         clients.truncate(waiting);
         let is_seen = async {
@@ -385,12 +375,16 @@ async fn a_waiting_connection_is_not_read_and_ends_when_its_client_leaves_or_its
 
 /// A client that has sent this input. Its connection passes the admission queue.
 async fn queued_client(context: &Arc<NodeContext>, input: &str) -> TcpStream {
+    limited_client(context, crate::Admission::unlimited([127, 0, 0, 1].into()), input).await
+}
+
+/// As [`queued_client`], for a connection that counts for the limits of its address.
+async fn limited_client(context: &Arc<NodeContext>, admission: crate::Admission, input: &str) -> TcpStream {
     let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
     client.write_all(input.as_bytes()).await.unwrap();
 
-    let (tcp, peer) = port.accept().unwrap();
-    let admission = crate::Admission::unlimited(peer.ip());
+    let (tcp, _) = port.accept().unwrap();
     let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, false, None));
     let connection = super::Connection { transport: tcp.into(), listener, admission, attempt: None };
     super::admission::admit(context, connection);
@@ -439,26 +433,58 @@ async fn a_new_session_waits_for_its_turn_and_a_client_that_leaves_gives_up_its_
 async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_admission() {
     for waits in [true, false] {
         let context = context(Limits::default()).await;
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         if waits {
             crate::overload::admission::tests::close(&context.overload.admission);
         }
         let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
-        let (_older, admission) = ([(); 7].map(|()| admit(1, 9).unwrap()), admit(1, 2).unwrap());
-        let mut client = TcpStream::connect(port.local_addr().unwrap()).await.unwrap();
-        let listener = Arc::new(super::ClientListener::new(super::ListenerTls::None, true, None));
-        let transport = port.accept().unwrap().0.into();
-        super::admission::admit(
-            &context,
-            super::Connection { transport, listener, admission, attempt: None },
-        );
+        let older = [(); 7].map(|()| admit(1, 9).unwrap());
+        older.iter().for_each(|admission| admission.evictable().unwrap().set_busy(true));
+
+        let mut client = limited_client(&context, admit(1, 2).unwrap(), &header()).await;
         if !waits {
-            client.write_all(words().split_inclusive('>').next().unwrap().as_bytes()).await.unwrap();
             hears(&mut client, "</stream:features>").await;
         }
-        assert!(admit(1, 1).is_none() && admit(2, 1).is_some());
+
+        assert!(admit(2, 1).is_some());
         assert!(hears(&mut client, "</stream:stream>").await.contains("too many logins"));
     }
+}
+
+/// The stream header of a client.
+fn header() -> String {
+    words().split_inclusive('>').next().unwrap().to_owned()
+}
+
+#[actix::test]
+async fn a_new_connection_replaces_a_silent_one_of_its_address_and_no_login() {
+    let context = context(Limits { connections_per_address_max: 2, ..Limits::default() }).await;
+    let admit = || context.overload.rate_limits.admit([192, 0, 2, 1].into(), usize::MAX);
+    let mut oldest = limited_client(&context, admit().unwrap(), &header()).await;
+    hears(&mut oldest, "</stream:features>").await;
+    let mut silent = limited_client(&context, admit().unwrap(), "").await;
+
+    let mut newest = limited_client(&context, admit().unwrap(), &header()).await;
+
+    hears(&mut newest, "</stream:features>").await;
+    assert!(hears(&mut silent, "</stream:stream>").await.contains("too many logins"));
+    assert_eq!(context.overload.address_limits.list(muster_cluster::clock::now()).len(), 1);
+    assert!(admit().is_none(), "both connections are logging in");
+}
+
+#[actix::test]
+async fn a_silent_connection_takes_no_turn_and_ends_after_the_time_for_a_login() {
+    let context = context(Limits::default()).await;
+    let mut silent = queued_client(&context, "").await;
+    let mut other = queued_client(&context, &header()).await;
+    hears(&mut other, "</stream:features>").await;
+
+    assert_eq!(SocketRegistry::of(&context).count(), 1);
+    assert_eq!(context.overload.admission.waiting(), 1);
+
+    tokio::time::pause();
+    tokio::time::advance(Limits::default().login_time()).await;
+    tokio::time::resume();
+    hears(&mut silent, "<connection-timeout").await;
 }
 
 #[test]

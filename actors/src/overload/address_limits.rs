@@ -14,9 +14,9 @@ use utoipa::ToSchema;
 /// An address is listed for this time after a limit has delayed or refused it.
 const LISTED_FOR: Duration = Duration::from_secs(60);
 /// The number of entries for each limit. So an attack on one limit does not hide the others.
-const LISTED_MAX: usize = 160;
+const LISTED_MAX: usize = 125;
 
-/// A limit that an address can reach. Each is named after its key in `[limits]`.
+/// A limit that an address can reach. Each is named after its key in `[limits]`, except those of HTTP listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AddressLimit {
@@ -32,6 +32,10 @@ pub enum AddressLimit {
     FailuresFromNewAddressesMax,
     /// New accounts.
     RegistrationsPerAddressMax,
+    /// Its share of the connections of an HTTP listener.
+    HttpConnections,
+    /// The rate of input of an HTTP listener, for the address or for its network.
+    HttpInput,
 }
 
 /// An address that a limit has delayed or refused.
@@ -86,6 +90,8 @@ impl AddressLimits {
             }
             AddressLimit::FailuresPerAddressMax => limits.failures_per_address_max.into(),
             AddressLimit::RegistrationsPerAddressMax => limits.registrations_per_address_max.into(),
+            // Each HTTP listener has its own values.
+            AddressLimit::HttpConnections | AddressLimit::HttpInput => return u64::MAX,
         };
 
         of_one_address.saturating_mul(limits.address_factor(address))
@@ -97,7 +103,7 @@ impl AddressLimits {
     }
 
     /// Notes that a limit has delayed or refused an address. Returns whether that adds an entry to the list.
-    pub(super) fn note_reached(
+    pub(crate) fn note_reached(
         &self,
         limit: AddressLimit,
         address: IpAddr,

@@ -4,9 +4,12 @@
 //! own network. So an attacker needs hundreds of networks. A share of the free permits would not
 //! suffice: if each address may take half of them, eleven addresses take 1,024.
 //!
+//! An address that can get no further permit replaces its own oldest idle one. Many users can share an address, and the
+//! silent connections of one must not keep the others out.
+//!
 //! Evictions begin at seven eighths of the limit, because an evicted permit counts until its holder drops it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +38,9 @@ pub struct NetworkLimit {
 struct State {
     /// The permits that are not evicted.
     active: BTreeMap<Key, PermitHolder>,
-    /// Their number for each network, and for each address under its network.
+    /// Those among them that no search has found busy. So the searches visit each busy permit only once.
+    replaceable: BTreeSet<Key>,
+    /// The number of active permits for each network, and for each address under its network.
     ranking: Ranking,
     /// The number of evicted permits that are not dropped yet.
     evicted: usize,
@@ -67,7 +72,8 @@ impl NetworkLimit {
     }
 
     /// A permit for a holder at this address.
-    /// `None`: the holder is evicted, the address has `address_max` permits, nobody has more than it near `total_max`, or none is free.
+    /// `None`: the holder is evicted, no permit is free, or the address is at a limit and has no idle holder.
+    /// It is at a limit if it has `address_max` permits, or if nobody has more than it near `total_max`.
     pub fn try_acquire(
         &self,
         (address, holder): (IpAddr, &PermitHolder),
@@ -77,24 +83,38 @@ impl NetworkLimit {
         let ((network, address), mut state) = (network_and_address(address), self.state.lock());
         // A limit below eight has no reserve, so one evicted permit may exceed it.
         let is_full = state.count() >= total_max + usize::from(total_max < 8);
-        if is_full || holder.is_evicted() || state.ranking.size(network, address) >= address_max {
+        if is_full || holder.is_evicted() {
             return None;
         }
-        if state.active.len() >= total_max - total_max / 8 {
-            if let Some(key) = state.victim(network, address) {
+
+        let is_at_address_max = state.ranking.size(network, address) >= address_max;
+        if is_at_address_max || state.active.len() >= total_max - total_max / 8 {
+            let of_other_address = if is_at_address_max { None } else { state.victim(network, address) };
+            if let Some(key) = of_other_address.or_else(|| state.oldest_idle(network, address)) {
                 let grace_period =
                     if state.evicted < total_max / 16 { self.grace_period } else { Duration::ZERO };
                 state.remove(key)?.evict(grace_period).then(self.count_eviction);
                 state.evicted += 1;
-            } else if state.ranking.size(ROOT, network) > 0 || state.active.len() >= total_max {
+            } else if is_at_address_max
+                || state.ranking.size(ROOT, network) > 0
+                || state.active.len() >= total_max
+            {
                 return None;
             }
         }
+
         state.last_number += 1;
         let key = (network, address, state.last_number);
         state.active.insert(key, holder.clone());
+        state.replaceable.insert(key);
         state.resize(key, |count| count + 1);
         Some(NetworkPermit { limit: self.clone(), key })
+    }
+
+    /// The number of this address's permits that are not evicted.
+    pub fn count_of(&self, address: IpAddr) -> usize {
+        let (network, address) = network_and_address(address);
+        self.state.lock().ranking.size(network, address)
     }
 
     /// The number of permits.
@@ -123,7 +143,19 @@ impl State {
         Some(*idle.or_else(|| newest.next())?.0)
     }
 
+    /// The oldest permit of this address whose holder was idle at each search.
+    fn oldest_idle(&mut self, network: u64, address: u64) -> Option<Key> {
+        loop {
+            let key = *self.replaceable.range((network, address, 0)..=(network, address, u64::MAX)).next()?;
+            if !self.active.get(&key)?.is_busy() {
+                return Some(key);
+            }
+            self.replaceable.remove(&key);
+        }
+    }
+
     fn remove(&mut self, key: Key) -> Option<PermitHolder> {
+        self.replaceable.remove(&key);
         self.active.remove(&key).inspect(|_| self.resize(key, |count| count - 1))
     }
 
@@ -171,7 +203,7 @@ impl PermitHolder {
         self.0.borrow().grace_period.is_some()
     }
 
-    /// Whether an eviction would interrupt a request.
+    /// Whether an eviction would interrupt a login or a request.
     pub fn is_busy(&self) -> bool {
         self.0.borrow().is_busy
     }
@@ -202,9 +234,10 @@ mod tests {
 
     const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-    /// A permit with a holder of its own.
+    /// A permit with a busy holder of its own.
     fn acquire(limit: &NetworkLimit, address: [u8; 4], max: usize) -> Option<(NetworkPermit, PermitHolder)> {
         let holder = PermitHolder::default();
+        holder.set_busy(true);
         Some((limit.try_acquire((address.into(), &holder), max / 2, max)?, holder))
     }
 
@@ -260,9 +293,25 @@ mod tests {
             Vec::from_iter((0..count).map_while(|_| acquire(&limit, [10, 0, network, 1], 16)))
         };
         let (largest, _other) = (take(1, 8), take(2, 6));
-        largest[1..].iter().for_each(|(_, holder)| holder.set_busy(true));
+        largest[0].1.set_busy(false);
         assert_eq!(take(3, 3).len(), 2);
         let grace_period = |index: usize| largest[index].1.evicted().now_or_never().flatten();
         assert_eq!([0, 6, 7].map(grace_period), [Some(GRACE_PERIOD), None, Some(Duration::ZERO)]);
+    }
+
+    #[test]
+    fn an_address_at_its_limit_replaces_its_oldest_idle_permit() {
+        let limit = NetworkLimit::new(GRACE_PERIOD, || ());
+        let held = Vec::from_iter((0..32).map_while(|_| acquire(&limit, [10, 0, 0, 1], 64)));
+        let evicted = || Vec::from_iter((0..held.len()).filter(|index| held[*index].1.is_evicted()));
+        held[7].1.set_busy(false);
+        held[20].1.set_busy(false);
+
+        let _first = acquire(&limit, [10, 0, 0, 1], 64).unwrap();
+        assert_eq!(evicted(), [7]);
+
+        let _second = acquire(&limit, [10, 0, 0, 1], 64).unwrap();
+        assert!(acquire(&limit, [10, 0, 0, 1], 64).is_none());
+        assert_eq!(evicted(), [7, 20]);
     }
 }

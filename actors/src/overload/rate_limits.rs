@@ -66,6 +66,14 @@ impl Admission {
         }
     }
 
+    /// The login begins. A new connection of its address can no longer replace it.
+    pub(crate) fn begin_login(&mut self, turn: Box<LoginTurn>) {
+        self.login = Some(turn);
+        if let Some(holder) = self.evictable() {
+            holder.set_busy(true);
+        }
+    }
+
     /// Releases the permit. From now on the limits of the account apply.
     pub fn release_permit(&mut self) {
         self.permit = None;
@@ -83,19 +91,21 @@ impl RateLimits {
     }
 
     /// Counts a new connection of an address, while the node has room for `free` more. `None` refuses the connection.
+    ///
+    /// At the limit of the address, the connection replaces the oldest one that has not had its turn.
     pub fn admit(&self, address: IpAddr, free: usize) -> Option<Admission> {
         let limit = AddressLimit::ConnectionsPerAddressMax;
         let address_max = usize::try_from(self.limits.value(limit, address)).unwrap_or(usize::MAX);
         let total_max = free.saturating_add(self.connections.count());
         let holder = PermitHolder::default();
 
-        let Some(permit) = self.connections.try_acquire((address, &holder), address_max, total_max) else {
-            if self.limits.note_reached(limit, address, None, clock::now()) {
-                tracing::info!(peer = %address, "an address has too many connections without a session; more are closed");
-            }
-            return None;
-        };
-        Some(Admission::limited(address, PendingPermit::Direct { _permit: permit, holder }))
+        let is_at_limit = self.connections.count_of(address) >= address_max;
+        let permit = self.connections.try_acquire((address, &holder), address_max, total_max);
+        if (is_at_limit || permit.is_none()) && self.limits.note_reached(limit, address, None, clock::now()) {
+            tracing::info!(peer = %address, "an address has too many connections without a session; some are closed");
+        }
+
+        Some(Admission::limited(address, PendingPermit::Direct { _permit: permit?, holder }))
     }
 
     /// Counts a connection that a site relays. That site has applied the limits of the address. `None` refuses the connection.
@@ -157,19 +167,24 @@ mod tests {
         RateLimits::new(AddressLimits::new(limits))
     }
 
+    /// A connection whose login has begun.
+    fn logging_in(limits: &RateLimits, address: IpAddr) -> Option<Admission> {
+        limits.admit(address, usize::MAX).inspect(|admission| admission.evictable().unwrap().set_busy(true))
+    }
+
     #[test]
     fn the_connections_of_an_address_are_limited_and_released_once() {
         let limits = with_limits(Limits { connections_per_address_max: 2, ..Limits::default() });
-        let first = limits.admit(HOME, usize::MAX).unwrap();
-        let _second = limits.admit(HOME, usize::MAX).unwrap();
-        assert!(limits.admit(HOME, usize::MAX).is_none());
+        let first = logging_in(&limits, HOME).unwrap();
+        let _second = logging_in(&limits, HOME).unwrap();
+        assert!(logging_in(&limits, HOME).is_none());
         drop(first);
-        let mut third = limits.admit(HOME, usize::MAX).unwrap();
-        assert!(limits.admit(HOME, usize::MAX).is_none());
+        let mut third = logging_in(&limits, HOME).unwrap();
+        assert!(logging_in(&limits, HOME).is_none());
         third.release_permit();
-        let _fourth = limits.admit(HOME, usize::MAX).unwrap();
+        let _fourth = logging_in(&limits, HOME).unwrap();
         drop(third);
-        assert!(limits.admit(HOME, usize::MAX).is_none(), "each connection is subtracted once");
+        assert!(logging_in(&limits, HOME).is_none(), "each connection is subtracted once");
     }
 
     #[test]
@@ -186,7 +201,7 @@ mod tests {
     #[test]
     fn an_ipv6_network_of_64_bits_is_one_address() {
         let limits = with_limits(Limits { connections_per_address_max: 2, ..Limits::default() });
-        let admit = |address: &str| limits.admit(address.parse().unwrap(), usize::MAX);
+        let admit = |address: &str| logging_in(&limits, address.parse().unwrap());
         let _two = (admit("2001:db8::1").unwrap(), admit("2001:db8::2:3:4:5").unwrap());
         assert!(admit("2001:db8::ffff").is_none());
         assert!(admit("2001:db8:0:1::1").is_some());

@@ -79,6 +79,11 @@ impl System {
         self.context().overload.address_limits.list(clock::now())
     }
 
+    /// Adds an entry to [`Self::limited_addresses`].
+    pub fn note_limited(&self, address: IpAddr, limit: crate::AddressLimit) {
+        self.context().overload.address_limits.note_reached(limit, address, None, clock::now());
+    }
+
     /// Resets the counters of this address at this node. Its open connections still count.
     pub fn release_address(&self, address: IpAddr) {
         self.context().overload.release_address(address);

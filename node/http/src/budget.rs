@@ -1,27 +1,33 @@
 //! The budget of each client address on an HTTP listener: a rate of input, and a share of the memory for bodies.
 //! Its network has a rate too, so the addresses of one network cannot occupy a thread together.
+//! They take turns at that rate, so they cannot starve each other either.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{OnceLock, Weak};
+use std::pin::pin;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use muster_actors::{NetworkLimit, NetworkPermit, PermitHolder, network_and_address};
+use futures_util::future::poll_immediate;
+use muster_actors::{AddressLimit, NetworkLimit, NetworkPermit, PermitHolder, network_and_address};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::task::unconstrained;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::clients::Refusal;
 use super::server::Backend;
 
-// queue: HTTP requests of one address, also uploads | {WAIT_MAX} of waiting; {BODY_BYTES_MAX} of bodies for all | FIFO | – | The client gets status 429, or 503 after an eviction. A client that leaves cancels its wait.
+// queue: HTTP requests of one address, also uploads | {WAIT_MAX} of waiting; {BODY_BYTES_MAX} of bodies for all | FIFO; the addresses of a network in turn | – | The client gets status 429, or 503 after an eviction. A client that leaves cancels its wait.
 
 const MIB: usize = 1024 * 1024;
 /// The input of one address: 4 MiB in a second, and 16 MiB at once.
 const RATE: Rate = Rate { tokens: 16 * MIB as u64, period: Duration::from_secs(4) };
 /// The input of one network.
 const NETWORK_RATE: Rate = Rate { tokens: 4 * RATE.tokens, ..RATE };
+/// The input that an address takes from the rate of its network in one turn.
+const TURN_BYTES: u64 = 16 * 1024;
 /// The longest delay by these rates. Input that would wait longer is refused.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The cost of a new connection, in bytes.
@@ -37,6 +43,10 @@ const BODY_BYTES_MAX: usize = 32 * MIB;
 /// The memory for imports of accounts, in bytes.
 const IMPORT_BYTES_MAX: usize = 192 * MIB;
 
+/// The refusal of input that would wait too long.
+pub(super) const TOO_MUCH: Refusal =
+    (StatusCode::TOO_MANY_REQUESTS, "this address or its network sends too much: try again later");
+
 /// The permits for the memory of one body.
 pub(super) type Memory = Vec<NetworkPermit>;
 
@@ -51,18 +61,36 @@ pub(super) enum BodyKind {
     File,
 }
 
-/// The owner of a token bucket, with its number from [`network_and_address`].
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Sender {
-    Network(u64),
-    Address(u64, u64),
+/// The use of the rates, by the numbers of [`network_and_address`].
+#[derive(Default)]
+struct Rates {
+    networks: HashMap<u64, TokenBucket>,
+    addresses: HashMap<(u64, u64), AddressUse>,
+}
+
+#[derive(Default)]
+struct AddressUse {
+    bucket: TokenBucket,
+    /// One request of the address at a time takes turns at the rate of the network. The others wait for this lock.
+    turns: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Rates {
+    /// Removes the entries that say nothing, if the next one would need more memory.
+    fn make_room(&mut self, now: Duration) {
+        if self.addresses.len() == self.addresses.capacity() {
+            self.networks.retain(|_, bucket| !bucket.is_full(now));
+            self.addresses.retain(|_, it| !it.bucket.is_full(now) || Arc::strong_count(&it.turns) > 1);
+            self.addresses.reserve(self.addresses.len());
+        }
+    }
 }
 
 /// The budgets of all addresses on one listener.
 pub(super) struct Budget {
     /// `None`: the listener has no rate limits.
-    rates: Option<Mutex<HashMap<Sender, TokenBucket>>>,
-    /// The source of `limits.shared_networks`, once the listener runs.
+    rates: Option<Mutex<Rates>>,
+    /// The node, once the listener runs.
     pub(super) backend: OnceLock<Weak<dyn Backend>>,
     since: Instant,
     bodies: NetworkLimit,
@@ -82,45 +110,71 @@ impl Budget {
 
     /// Charges input to an address, and waits until its rate and that of its network allow that input. Returns the delay.
     pub(super) async fn charge(&self, address: IpAddr, bytes: usize) -> Result<Duration, Refusal> {
-        let wait = self.reserve(address, bytes as u64);
-        if !wait.is_zero() {
-            count_excess("rate");
-            if wait > WAIT_MAX {
-                return Err((
-                    StatusCode::TOO_MANY_REQUESTS,
-                    "this address or its network sends too much: try again later",
-                ));
-            }
-            sleep(wait).await;
+        let Some(rates) = &self.rates else { return Ok(Duration::ZERO) };
+        let began = Instant::now();
+        let factor = self.backend().map_or(1, |backend| backend.options().limits.address_factor(address));
+
+        // Without `unconstrained`, the lock of the turns would yield to other tasks, which would look like a delay.
+        let mut taken =
+            pin!(unconstrained(self.take(rates, network_and_address(address), bytes as u64 / factor)));
+        let at_once = poll_immediate(&mut taken).await;
+        if at_once == Some(Ok(())) {
+            return Ok(Duration::ZERO);
         }
-        Ok(wait)
+
+        count_excess("rate");
+        self.note_limited(address, AddressLimit::HttpInput);
+        at_once.transpose()?;
+        timeout_at(began + WAIT_MAX, taken).await.unwrap_or(Err(TOO_MUCH))?;
+        Ok(began.elapsed())
     }
 
-    fn reserve(&self, address: IpAddr, bytes: u64) -> Duration {
-        let Some(rates) = &self.rates else { return Duration::ZERO };
-        let backend = self.backend.get().and_then(Weak::upgrade);
-        let bytes = bytes / backend.map_or(1, |backend| backend.options().limits.address_factor(address));
+    /// Takes bytes from the rate of an address, and then from that of its network.
+    /// If the address would have to wait too long for its own rate, nothing is taken.
+    async fn take(&self, rates: &Mutex<Rates>, address: (u64, u64), bytes: u64) -> Result<(), Refusal> {
+        let (wait, turns) = {
+            let mut rates = rates.lock();
+            let now = self.since.elapsed();
+            rates.make_room(now);
 
-        let (mut rates, now) = (rates.lock(), self.since.elapsed());
-        // The map grows only if its entries are still needed.
-        if rates.len() + 2 > rates.capacity() {
-            rates.retain(|_, bucket| !bucket.is_full(now));
-            let needed = rates.len();
-            rates.reserve(needed);
-        }
-
-        let (network, address) = network_and_address(address);
-        let limits = [(Sender::Network(network), NETWORK_RATE), (Sender::Address(network, address), RATE)];
-        let waits =
-            limits.iter().map(|(sender, rate)| rates.entry(*sender).or_default().wait_time(bytes, rate, now));
-        let wait = waits.max().unwrap_or_default();
-
-        if wait <= WAIT_MAX {
-            for (sender, rate) in &limits {
-                rates.entry(*sender).or_default().charge(bytes, rate, now);
+            let own = rates.addresses.entry(address).or_default();
+            let wait = own.bucket.wait_time(bytes, &RATE, now);
+            if wait > WAIT_MAX {
+                return Err(TOO_MUCH);
             }
+            own.bucket.charge(bytes, &RATE, now);
+            (wait, own.turns.clone())
+        };
+        pause(wait).await;
+
+        for taken in (0..bytes).step_by(TURN_BYTES as usize) {
+            let _turn = turns.lock().await;
+            let wait = self.reserve_for_network(rates, address.0, TURN_BYTES.min(bytes - taken));
+            pause(wait).await;
         }
+        Ok(())
+    }
+
+    /// Takes bytes from the rate of a network, and returns the time until it allows them.
+    fn reserve_for_network(&self, rates: &Mutex<Rates>, network: u64, bytes: u64) -> Duration {
+        let mut rates = rates.lock();
+        let now = self.since.elapsed();
+
+        let bucket = rates.networks.entry(network).or_default();
+        let wait = bucket.wait_time(bytes, &NETWORK_RATE, now);
+        bucket.charge(bytes, &NETWORK_RATE, now);
         wait
+    }
+
+    fn backend(&self) -> Option<Arc<dyn Backend>> {
+        self.backend.get()?.upgrade()
+    }
+
+    /// Lists an address for the operator, because a limit has delayed or refused it.
+    pub(super) fn note_limited(&self, address: IpAddr, limit: AddressLimit) {
+        if let Some(system) = self.backend().and_then(|backend| backend.system()) {
+            system.note_limited(address, limit);
+        }
     }
 
     /// Adds permits to `memory` until they pay for a body of this size. One address gets half of the memory at most.
@@ -143,6 +197,13 @@ impl Budget {
             })?);
         }
         Ok(())
+    }
+}
+
+/// A `sleep` of no time would wait for the next millisecond.
+async fn pause(time: Duration) {
+    if !time.is_zero() {
+        sleep(time).await;
     }
 }
 
@@ -185,6 +246,27 @@ mod tests {
         }
 
         assert_eq!(budget.charge([198, 51, 100, 1].into(), 16 * MIB).await, Ok(Duration::ZERO));
-        assert_eq!(budget.charge([192, 0, 2, 5].into(), 16 * MIB).await, Ok(Duration::from_secs(1)));
+        let delay = budget.charge([192, 0, 2, 5].into(), 16 * MIB).await.unwrap();
+        assert_eq!(delay.as_secs_f64().round(), 1.0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_addresses_of_a_network_take_turns() {
+        let budget = Budget::new(true);
+        let requests =
+            (0..400_usize).map(|number| budget.charge([192, 0, 2, (number % 40) as u8].into(), MIB));
+        let neighbour = async {
+            sleep(Duration::from_secs(1)).await;
+            budget.charge([192, 0, 2, 200].into(), REQUEST_BYTES).await
+        };
+
+        let (flood, delay) = tokio::join!(futures_util::future::join_all(requests), neighbour);
+
+        assert!(flood.contains(&Err(TOO_MUCH)));
+        assert!(delay.unwrap() < Duration::from_millis(50), "{delay:?}");
+        assert!(
+            budget.charge([192, 0, 2, 200].into(), MIB).await.unwrap() < Duration::from_millis(200),
+            "no debt is left"
+        );
     }
 }

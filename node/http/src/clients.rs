@@ -8,9 +8,11 @@ use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder, closed_by_peer,
+    AddressLimit, AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder,
+    closed_by_peer,
 };
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::budget::{Budget, CONNECTION_BYTES, count_excess};
 use muster_config::Listener;
@@ -20,6 +22,8 @@ use muster_runtime::proxy_protocol;
 
 /// The time in which the request of an evicted connection can still get its response. Then it gets [`EVICTED`].
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The time in which a new connection must send its first byte.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// An HTTP status and an error message.
 pub(super) type Refusal = (StatusCode, &'static str);
@@ -64,6 +68,7 @@ impl Clients {
     }
 
     /// A permit of a limit that is the listener's limit, divided by `divisor`. One address gets half of it at most.
+    /// An address that reaches a limit is listed for the operator.
     fn acquire(
         &self,
         limit: &NetworkLimit,
@@ -71,7 +76,14 @@ impl Clients {
         client: (IpAddr, &PermitHolder),
     ) -> Option<NetworkPermit> {
         let total_max = self.settings.connection_limit().div_ceil(divisor);
-        limit.try_acquire(client, total_max.div_ceil(2), total_max)
+        let address_max = total_max.div_ceil(2);
+
+        let is_at_limit = limit.count_of(client.0) >= address_max;
+        let permit = limit.try_acquire(client, address_max, total_max);
+        if is_at_limit || permit.is_none() {
+            self.budget.note_limited(client.0, AddressLimit::HttpConnections);
+        }
+        permit
     }
 
     /// The permit for a connection, or for a request behind a proxy. A refusal is counted.
@@ -98,6 +110,9 @@ impl Clients {
             peer = proxy_protocol::client(tcp, peer).await?;
         }
         let permit = self.acquire_connection((peer.ip(), holder))?;
+
+        // A silent connection must not use the rate of its address, which other users may share.
+        timeout(SILENCE_MAX, tcp.peek(&mut [0])).await.ok()?.ok()?;
         self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
         Some((peer, Some(permit)))
     }
@@ -122,7 +137,10 @@ impl Clients {
             }
         };
         // The budget of the listener limits the rate of HTTP connections.
-        queue.acquire(class, client.0, false, leaves).await.ok()
+        let turn = queue.acquire(class, client.0, false, leaves).await.ok()?;
+
+        client.1.set_busy(true);
+        Some(turn)
     }
 
     /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.
@@ -240,7 +258,9 @@ mod tests {
     #[test]
     fn one_client_of_a_proxy_gets_half_of_the_requests_in_progress() {
         let clients = clients(ListenerTls::Direct, false);
-        let from = |client| clients.identify(&mut request("10.0.0.1", &[client]), &PermitHolder::default());
+        let holder = PermitHolder::default();
+        holder.set_busy(true);
+        let from = |client| clients.identify(&mut request("10.0.0.1", &[client]), &holder);
         let held = [from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.8")];
         assert_eq!(held.each_ref().map(Result::is_ok), [true, true, false, true]);
     }

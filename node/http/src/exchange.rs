@@ -20,7 +20,7 @@ use futures_util::{StreamExt, stream};
 use muster_actors::{NetworkPermit, PermitHolder};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess, xml_cost};
+use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess};
 use super::clients::{Clients, EVICTED, Refusal};
 use super::connection::{Demand, Phase};
 use super::listener::header_text;
@@ -44,14 +44,6 @@ pub(super) fn take_memory(request: &HttpRequest, holder: &PermitHolder) -> Memor
     let memory = request.extensions().get::<RequestMemory>().map(|memory| memory.take()).unwrap_or_default();
     memory.iter().for_each(|permit| permit.transfer(holder));
     memory
-}
-
-/// Waits until the rates of the client allow the parsing of this number of bytes as XML.
-pub(super) async fn charge_xml(request: &HttpRequest, bytes: usize) -> Result<(), Refusal> {
-    let body = request.extensions().get::<Weak<RequestBody>>().and_then(Weak::upgrade);
-    let Some(body) = body else { return Ok(()) };
-
-    body.clients.budget.charge(body.address, xml_cost(bytes)).await.map(drop)
 }
 
 /// Answers a request by `handler`, unless the client has exceeded a limit.
@@ -146,7 +138,6 @@ impl RequestBody {
             refusal: Cell::new(None),
         });
         request.extensions_mut().insert(memory);
-        request.extensions_mut().insert(Rc::downgrade(&body));
         let parts = stream::try_unfold(body.clone(), |body| async move {
             let part = body.next_part().await.inspect_err(|refusal| body.refusal.set(Some(*refusal)));
             part.map(|part| part.map(|part| (part, body))).map_err(|_| PayloadError::Incomplete(None))

@@ -4,7 +4,7 @@ import { call, get } from "./api.js";
 import { h, update } from "./dom.js";
 import { action, attempt, table } from "./parts.js";
 
-/** The reason for each key of `[limits]`. */
+/** The reason for each limit. Those of HTTP have no key in `[limits]`. */
 const REASONS = {
   connections_per_address_max: "Too many connections without a login",
   connections_per_address_per_second_max: "Too many new connections in a second",
@@ -12,6 +12,8 @@ const REASONS = {
   failures_per_account_max: "Too many failed logins to one account",
   failures_from_new_addresses_max: "Too many failed logins to one account from new addresses",
   registrations_per_address_max: "Too many new accounts",
+  http_connections: "Too many connections to an HTTP listener",
+  http_input: "Too much input to an HTTP listener, from the address or its network",
 };
 
 /** Draws the section into `parent`, and returns the function that refreshes it. */
@@ -21,7 +23,7 @@ export function limitedAddresses(parent) {
 
   const row = ({ address, limit, account, nodes }) => h("tr", { "data-key": `${address} ${limit} ${account}` },
     h("th", { scope: "row" }, address.includes(":") ? `${address}/64` : address),
-    h("td", { class: "wide" }, REASONS[limit] ?? limit, h("br"), h("small", null, `limits.${limit}`)),
+    h("td", { class: "wide" }, REASONS[limit] ?? limit, h("br"), h("small", null, limit.startsWith("http_") ? limit : `limits.${limit}`)),
     h("td", { class: "wide" }, account ? h("bdi", null, account) : "–"),
     h("td", null, nodes.join(", ")),
     h("td", { class: "actions" }, action("nodes", "Release", () => release(address), "", address)));

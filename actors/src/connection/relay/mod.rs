@@ -46,7 +46,7 @@ impl Socket {
                 self.admission.release_permit();
                 // The home has accepted the login, and paces the further input.
                 if let Some(mut turn) = self.admission.login.take() {
-                    turn.note_login();
+                    turn.note_login(self.stream.account());
                     turn.complete();
                 }
                 if let Some(login) = &self.login {

@@ -34,6 +34,13 @@ impl Backlog {
         self.len() > WAITING_MIN * threads + self.completed as usize
     }
 
+    /// The expected wait of a further login. A few slow logins on a quiet node do not count.
+    pub(super) fn expected_wait(&self, threads: usize) -> Duration {
+        let always_allowed = WAITING_MIN * threads;
+        let waiting = self.len().saturating_sub(always_allowed);
+        WAIT_TARGET.mul_f64(waiting as f64 / (always_allowed as f64 + self.completed))
+    }
+
     pub(super) fn begin_wait(&mut self, key: u64) {
         *self.waiting.entry(key).or_default() += 1;
     }

@@ -76,9 +76,14 @@ impl LoginTurn {
     pub(crate) fn begin_wait(&mut self, account: Option<&BareJid>) {
         self.end_wait();
 
-        let key = account.map_or(self.number, |account| hash64(account.as_str().as_bytes()));
+        let key = self.key(account);
         self.queue.update(|state| state.backlog.begin_wait(key));
         self.backlog_key = Some(key);
+    }
+
+    /// A number that is equal for the logins of one account. Without an account, it is unique.
+    fn key(&self, account: Option<&BareJid>) -> u64 {
+        account.map_or(self.number, |account| hash64(account.as_str().as_bytes()))
     }
 
     /// As [`Self::begin_wait`], for the hash of a password.
@@ -89,7 +94,7 @@ impl LoginTurn {
         if is_guessing { self.end_wait() } else { self.begin_wait(None) }
     }
 
-    /// An authentication has failed.
+    /// A password was wrong.
     pub(crate) fn note_failure(&mut self) {
         self.queue.state.lock().peers.count_failure();
     }
@@ -102,9 +107,10 @@ impl LoginTurn {
     }
 
     /// The peer has proved that it has an account. Its address gets its tokens back.
-    pub(crate) fn note_login(&mut self) {
+    pub(crate) fn note_login(&mut self, account: Option<&BareJid>) {
         if !std::mem::replace(&mut self.has_logged_in, true) {
-            self.queue.update(|state| state.peers.count_login(self.path, self.turns.into()));
+            let key = self.key(account);
+            self.queue.update(|state| state.peers.count_login(self.path, key, self.turns.into()));
         }
     }
 

@@ -6,7 +6,7 @@
 //! | [`Gate::Sessions`] | each new session, at its bind | that of a [controller](session_rate) |
 //!
 //! At both gates, classes of peers, their networks and their addresses take [turns]. The rate of each address is [limited](peers) too.
-//! A connection that closes leaves the queue at no cost.
+//! A connection enters the queue when its peer has sent something. One that closes leaves the queue at no cost.
 
 mod backlog;
 mod budget;
@@ -26,7 +26,7 @@ use muster_cluster::{Load, clock, critical};
 use muster_proto::site::SiteId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::address_limits::{AddressLimits, network};
 use super::load::LoadMeter;
@@ -74,6 +74,8 @@ pub enum PeerClass {
 pub enum NotAdmitted {
     /// The connection has ended while it waited.
     Left,
+    /// The peer has sent nothing in the time for a login.
+    Silent,
     /// The connection has waited for `WAIT_MAX`.
     TimedOut,
 }
@@ -149,6 +151,8 @@ impl GateQueue {
 pub struct AdmissionQueue {
     state: Mutex<State>,
     load: Arc<LoadMeter>,
+    /// Each connection that waits for its first input has a clone.
+    silent: Arc<()>,
     /// Runs the task that gives turns.
     executor: Executor,
 }
@@ -186,7 +190,17 @@ impl AdmissionQueue {
             is_task_running: false,
         };
         let executor = executors.first().cloned().unwrap_or(Executor::Local);
-        Arc::new(Self { state: Mutex::new(state), load, executor })
+        Arc::new(Self { state: Mutex::new(state), load, silent: Arc::default(), executor })
+    }
+
+    /// Waits until `input` completes. A silent connection takes no turn and no token of its address, so it delays nobody.
+    pub(crate) async fn wait_for_input(
+        &self,
+        time_max: Duration,
+        input: impl Future<Output = ()>,
+    ) -> Result<(), NotAdmitted> {
+        let _counted = self.silent.clone();
+        timeout(time_max, input).await.map_err(|_| NotAdmitted::Silent)
     }
 
     /// Waits for the turn of a new connection.
@@ -299,9 +313,10 @@ impl AdmissionQueue {
         self.update(|state| state.peers.release(network(address)));
     }
 
-    /// The number of connections that wait for their turn.
+    /// The number of connections that wait for their first input or for their turn.
     pub fn waiting(&self) -> usize {
-        self.state.lock().connections.waiting.len()
+        let silent = Arc::strong_count(&self.silent) - 1;
+        silent + self.state.lock().connections.waiting.len()
     }
 
     /// The number of logins that wait at a gate, without the connections from networks of [strangers](peers).
@@ -317,13 +332,14 @@ impl AdmissionQueue {
         connections + delayed.max(state.sessions.waiting.len())
     }
 
-    /// The longest present wait at a gate, outside the networks of [strangers](peers).
+    /// The longest present wait at a gate, outside the networks of [strangers](peers), or the wait of the admitted logins if it is longer.
     pub fn longest_wait(&self) -> Duration {
         let state = self.state.lock();
         let oldest_at = |gate: &GateQueue| gate.waiting.oldest(|network| !state.peers.has_strangers(network));
 
         let oldest = [&state.connections, &state.sessions].into_iter().filter_map(oldest_at).min();
-        oldest.map_or(Duration::ZERO, |since| clock::now().saturating_sub(since))
+        let at_gates = oldest.map_or(Duration::ZERO, |since| clock::now().saturating_sub(since));
+        at_gates.max(state.backlog.expected_wait(state.conditions.threads).min(WAIT_MAX))
     }
 
     /// Changes the state at the present time, and gives the turns that are due.

@@ -4,6 +4,7 @@
 //!   A connection that leaves before its turn has taken nothing.
 //! - A network whose turns rarely lead to a login consists of *strangers*. Their waiting is no sign that the node lacks capacity.
 //!   Neither is the waiting of a network in which an address uses up its tokens.
+//! - The repeated logins of one account count as failures, because a loop is no crowd of users.
 //! - A network without a login yet is judged by the first turns of all such networks. So an attacker gains nothing from fresh addresses.
 
 use std::net::IpAddr;
@@ -20,6 +21,8 @@ use crate::overload::address_limits::{AddressLimit, AddressLimits};
 const BURST_SECONDS: u64 = 2;
 /// The interval at which the counts of turns and logins are halved.
 const HALF_LIFE: Duration = Duration::from_secs(10);
+/// The logins of one account that count in that interval.
+const ACCOUNT_LOGINS_MAX: u8 = 8;
 
 /// The counters.
 pub(super) struct Peers {
@@ -31,6 +34,8 @@ pub(super) struct Peers {
     logins: u64,
     /// The recent failed authentications of all networks.
     failures: u64,
+    /// The logins since the last halving, by the hash of the account.
+    accounts: HashMap<u64, u8>,
     /// A full bucket needs no entry.
     tokens: HashMap<IpAddr, TokenBucket>,
     halved_at: Duration,
@@ -62,6 +67,7 @@ impl Peers {
             newcomers: Network::default(),
             logins: 0,
             failures: 0,
+            accounts: HashMap::default(),
             tokens: HashMap::default(),
             halved_at: Duration::ZERO,
         }
@@ -112,21 +118,27 @@ impl Peers {
         }
     }
 
-    /// A connection of this path has logged in after this number of turns.
-    pub(super) fn count_login(&mut self, path: Path, turns: u64) {
+    /// A connection of this path has logged in after this number of turns. `account` is a hash.
+    pub(super) fn count_login(&mut self, path: Path, account: u64, turns: u64) {
+        let rate = self.rate(path.address());
+        if let Some(bucket) = self.tokens.get_mut(&path.address()).filter(|_| path.is_rate_limited()) {
+            bucket.refund(turns, &rate);
+        }
+
+        let of_account = self.accounts.entry(account).or_default();
+        if *of_account == ACCOUNT_LOGINS_MAX {
+            return self.count_failure();
+        }
+        *of_account += 1;
+
         let network = self.network_mut(path.network());
         let is_first = network.logins == 0;
         network.logins += turns;
         self.newcomers.logins += u64::from(is_first);
         self.logins += 1;
-
-        let rate = self.rate(path.address());
-        if let Some(bucket) = self.tokens.get_mut(&path.address()).filter(|_| path.is_rate_limited()) {
-            bucket.refund(turns, &rate);
-        }
     }
 
-    /// An authentication has failed.
+    /// A password was wrong.
     pub(super) fn count_failure(&mut self) {
         self.failures += 1;
     }
@@ -166,6 +178,7 @@ impl Peers {
         self.newcomers.logins /= 2;
         self.logins /= 2;
         self.failures /= 2;
+        self.accounts = HashMap::default();
 
         self.tokens.retain(|_, bucket| !bucket.is_full(now));
         self.networks.retain(|_, network| {

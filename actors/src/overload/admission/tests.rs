@@ -129,9 +129,9 @@ fn the_rate_of_an_address_counts_only_turns_without_a_login() {
     let path = Path::new(PeerClass::Client, USER).with_rate_limit(true);
     let now = Duration::from_secs(1_000);
 
-    for _ in 0..1_000 {
+    for account in 0..1_000 {
         peers.count_turn(path, now);
-        peers.count_login(path, 1);
+        peers.count_login(path, account, 1);
     }
     assert!(!peers.has_strangers(path.network()));
 
@@ -165,7 +165,7 @@ async fn the_waiting_of_strangers_is_no_load() {
 #[actix::test]
 async fn the_waiting_of_strangers_in_fresh_networks_is_no_load() {
     let queue = queue();
-    admitted(&queue, OTHER_NETWORK).await.note_login();
+    admitted(&queue, OTHER_NETWORK).await.note_login(None);
     close(&queue);
 
     let addresses = (0..=u8::MAX).map(|network| IpAddr::from([10, 0, network, 1]));
@@ -193,7 +193,7 @@ async fn hashes_form_no_backlog_while_most_passwords_are_wrong() {
     attacker.begin_wait_for_hash();
     assert_eq!(backlog(), 0);
 
-    admitted(&queue, USER).await.note_login();
+    admitted(&queue, USER).await.note_login(None);
     attacker.begin_wait_for_hash();
     assert_eq!(backlog(), 1);
 }
@@ -210,4 +210,33 @@ async fn a_large_request_needs_a_turn_for_each_part() {
     }
 
     assert!(request.now_or_never().unwrap().is_ok());
+}
+
+#[test]
+fn an_account_that_logs_in_in_a_loop_counts_as_a_stranger() {
+    let mut peers = Peers::new(AddressLimits::new(Limits::default()));
+    let path = Path::new(PeerClass::Client, ATTACKER);
+
+    for _ in 0..100 {
+        peers.count_turn(path, Duration::ZERO);
+        peers.count_login(path, 7, 1);
+    }
+
+    assert!(peers.has_strangers(path.network()));
+    assert!(peers.do_most_logins_fail());
+}
+
+#[actix::test]
+async fn many_admitted_logins_that_wait_for_their_hashes_are_load() {
+    let queue = queue();
+    let mut logins = Vec::new();
+
+    for (count, expected_seconds) in [(16, 0), (48, 12)] {
+        while logins.len() < count {
+            let mut turn = admitted(&queue, USER).await;
+            turn.begin_wait_for_hash();
+            logins.push(turn);
+        }
+        assert_eq!(queue.longest_wait(), Duration::from_secs(expected_seconds));
+    }
 }

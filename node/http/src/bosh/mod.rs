@@ -31,6 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
+use super::budget::{TOO_MUCH, xml_cost};
 use super::clients::TOO_MANY;
 use super::connection::Demand;
 use super::listener::{HttpListener, header_text};
@@ -110,6 +111,8 @@ async fn request(
 
     let (status, condition) = match answer(&request, payload, &listener, &**backend).await {
         Ok(body) => return response.body(body),
+        // The session continues, and the client can repeat its request (XEP-0124 §14.3).
+        Err(Some(why)) if why == TOO_MUCH.1 => return response.status(TOO_MUCH.0).finish(),
         // With this status, a proxy tries another node.
         Err(Some(NOT_SERVING)) => (StatusCode::SERVICE_UNAVAILABLE, NOT_SERVING),
         Err(Some(condition)) => (StatusCode::OK, condition),
@@ -147,7 +150,7 @@ async fn answer(
     answered.await.map_err(|_| Some(NO_SESSION))
 }
 
-/// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), or `None` if the body is too large.
+/// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), the text of [`TOO_MUCH`], or `None` if the body is too large.
 async fn read(
     request: &HttpRequest,
     payload: Payload,
@@ -157,17 +160,17 @@ async fn read(
     let options = backend.options();
     let limits = &options.limits;
     let bytes = receive(request, payload, listener, limits).await?;
+    let peer = request.peer_addr().ok_or(NOT_SERVING)?;
     let parse = || Body::parse(&bytes, limits).ok_or(Some("bad-request"));
 
     // The limits of a session see only valid requests, so the client's address pays for the parsing.
     if bytes.len() <= START_BYTES || listener.sessions.is_from_user(&bytes, limits)? {
-        exchange::charge_xml(request, bytes.len()).await.map_err(|_| "policy-violation")?;
+        listener.clients.budget.charge(peer.ip(), xml_cost(bytes.len())).await.map_err(|(_, why)| why)?;
         return parse();
     }
 
     // Before a login, the parsing of a larger request counts for the budget of logins.
     let system = backend.system().ok_or(NOT_SERVING)?;
-    let peer = request.peer_addr().ok_or(NOT_SERVING)?;
     let turn = system.admission_queue().acquire_for_request(peer.ip(), bytes.len()).await;
     let mut turn = turn.map_err(|_| "policy-violation")?;
     turn.run(listener.settings.threads, async { parse() }).await

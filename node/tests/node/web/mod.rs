@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
+use muster_actors::AddressLimit;
 use muster_cli::serve::Running;
 use muster_config::{Config, Kind};
 use muster_kit::free_address;
@@ -279,6 +280,43 @@ fn large_bosh_requests_of_a_stranger_wait_in_the_admission_queue() {
     running.stop().unwrap();
 }
 
+/// Whether the node lists an address at this limit.
+fn lists_limit(running: &Running, limit: AddressLimit) -> bool {
+    running.system().unwrap().limited_addresses().iter().any(|entry| entry.limit == limit)
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn the_xml_of_bosh_costs_more_than_its_size() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, address, _) = node(folder.path());
+    let client = BoshClient::login(address);
+    let malformed = format!("sid='{}' rid='{}'><<{}", client.sid, client.rid + 1, " ".repeat(250_000));
+
+    // By their size alone, all these requests would fit into the burst of one address.
+    let is_limited = (0..40).any(|_| {
+        assert!(post(address, &malformed).contains("bad-request"));
+        lists_limit(&running, AddressLimit::HttpInput)
+    });
+
+    assert!(is_limited);
+    running.stop().unwrap();
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn silent_connections_do_not_keep_their_address_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, address, _) = node(folder.path());
+    let address_max = muster_config::Listener { kind: Kind::Http, ..Default::default() }.connection_limit() / 2;
+
+    let _silent = Vec::from_iter((0..address_max).map(|_| dial(address)));
+
+    BoshClient::login(address);
+    assert!(lists_limit(&running, AddressLimit::HttpConnections));
+    running.stop().unwrap();
+}
+
 #[test]
 #[ignore = "slow: make test-all"]
 fn a_bosh_session_ends_with_a_wrong_request_id() {
@@ -386,11 +424,9 @@ fn one_address_has_only_a_share_of_the_listener_for_files() {
         connect(&socket, &address).unwrap();
         TcpStream::from(socket)
     };
-    let held: Vec<_> = (0..32).map(|_| hostile()).collect();
-    let connector = SslConnector::builder(SslMethod::tls_client()).unwrap().build();
-    let mut surplus = connector.configure().unwrap();
-    surplus.set_verify(SslVerifyMode::NONE);
-    assert!(surplus.connect("capulet.lit", hostile()).is_err(), "the address has used its share");
+    let mut held: Vec<_> = (0..33).map(|_| hostile()).collect();
+    assert_eq!(held[0].read(&mut [0]).unwrap(), 0);
+    assert!(lists_limit(&running, AddressLimit::HttpConnections), "the address has used its share");
     let answer = head(encrypt(address, b"\x02h2\x08http/1.1"), "GET /1/x/y", "Host: capulet.lit");
     assert!(answer.starts_with("HTTP/1.1 404") && answer.contains("; sandbox"), "{answer}");
     let without_tls = head(dial(address), "GET /1/x/y", "Host: localhost");

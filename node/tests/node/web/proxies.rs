@@ -179,8 +179,12 @@ fn an_http_proxy_names_the_clients_of_websockets_and_bosh() {
         let mut tcp = dial(web);
         (shake_hands(&mut tcp, "/xmpp-websocket", "localhost", &more)[9..12].to_owned(), tcp)
     };
-    let held = [websocket(ROMEO, HTTPS), websocket(TYBALT, HTTPS), websocket(ROMEO, HTTPS)];
-    assert_eq!(held.each_ref().map(|(status, _)| status), ["101", "101", "429"]);
+    let mut held = [websocket(ROMEO, HTTPS), websocket(TYBALT, HTTPS)];
+    for (_, tcp) in &mut held {
+        say(tcp, OPEN);
+        until(tcp, "</stream:features>");
+    }
+    assert_eq!(websocket(ROMEO, HTTPS).0, "429");
     assert_eq!(websocket("192.0.2.3", "").0, "403", "the client has not used TLS");
     assert_eq!(websocket("unknown", HTTPS).0, "400");
 
