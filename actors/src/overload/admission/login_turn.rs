@@ -18,6 +18,11 @@ use crate::overload::cpu_quota::thread_time;
 
 /// The time after a turn in which the node begins to read, and works on a TLS handshake.
 const TURN_TIME: Duration = Duration::from_secs(1);
+/// The steps from a turn to the end of STARTTLS. At a busy node each of them waits, and that delay extends [`TURN_TIME`].
+/// Otherwise most logins would need a second turn, and their clients would give up in the middle of their handshakes.
+const HANDSHAKE_STEPS: u32 = 8;
+/// The longest delay of a step that counts.
+const STEP_DELAY_MAX: Duration = Duration::from_millis(500);
 /// The input before a session that one turn covers. A login needs about half of it.
 pub(super) const TURN_BYTES: usize = 4 * 1024;
 /// A shorter read counts as this number of bytes.
@@ -29,8 +34,8 @@ pub struct LoginTurn {
     path: Path,
     /// Unique at this node.
     number: u64,
-    /// When the last turn began.
-    began: Duration,
+    /// The time at which the last turn ceases to cover a first read or a handshake.
+    deadline: Duration,
     /// Set while the login waits for another turn.
     next_turn: Option<QueueEntry>,
     /// The rest of [`TURN_BYTES`].
@@ -53,7 +58,7 @@ impl LoginTurn {
             queue: entry.queue.clone(),
             path: entry.path,
             number: entry.number,
-            began: clock::now(),
+            deadline: deadline_of_turn(&entry.queue),
             next_turn: None,
             bytes_left: TURN_BYTES,
             has_begun: false,
@@ -67,7 +72,7 @@ impl LoginTurn {
     /// Counts processor time that a thread has spent on the login.
     pub(crate) fn count_work(&mut self, work: Duration) {
         self.work += work;
-        self.queue.update(|state| state.budget.count_work(work));
+        self.queue.state.lock().budget.count_work(work);
     }
 
     /// The login waits for this server. `account` is set if the peer has proved to have it.
@@ -148,7 +153,7 @@ impl LoginTurn {
 
     /// Whether the present turn covers a step of the TLS handshake.
     pub(crate) fn covers_handshake(&self) -> bool {
-        clock::now() < self.began + TURN_TIME
+        clock::now() < self.deadline
     }
 
     /// Whether it covers a read of [`Self::bytes_left`].
@@ -179,7 +184,7 @@ impl LoginTurn {
         _ = ready!(Pin::new(&mut entry.turn).poll(cx));
 
         self.next_turn = None;
-        self.began = clock::now();
+        self.deadline = deadline_of_turn(&self.queue);
         self.bytes_left = TURN_BYTES;
         self.turns += 1;
         Poll::Ready(())
@@ -214,6 +219,12 @@ impl LoginTurn {
     }
 }
 
+/// The deadline of a turn that begins now. A later delay does not move it, because an attacker could cause that delay.
+fn deadline_of_turn(queue: &AdmissionQueue) -> Duration {
+    let delay = queue.state.lock().conditions.delay;
+    clock::now() + TURN_TIME + HANDSHAKE_STEPS * delay.min(STEP_DELAY_MAX)
+}
+
 impl Drop for LoginTurn {
     fn drop(&mut self) {
         self.end_wait();
@@ -236,10 +247,10 @@ mod tests {
         close(&queue);
         let _flood = [(); 500].map(|()| queue.enter(Gate::Connections, Path::new(PeerClass::Client, USER)));
 
-        turn.began = Duration::MAX - TURN_TIME;
+        turn.deadline = Duration::MAX;
         assert_eq!(turn.run(1, ready(1)).now_or_never(), Some(1));
 
-        turn.began = Duration::ZERO;
+        turn.deadline = Duration::ZERO;
         assert_eq!(turn.run(1, ready(2)).now_or_never(), None);
 
         give_turns(&queue, 2);
@@ -249,7 +260,7 @@ mod tests {
     #[actix::test]
     async fn only_the_first_read_can_be_too_late() {
         let mut turn = admitted(&queue(), USER).await;
-        turn.began = Duration::ZERO;
+        turn.deadline = Duration::ZERO;
         assert!(!turn.covers_read());
 
         turn.count_input(1);
@@ -267,5 +278,18 @@ mod tests {
 
         poll_fn(|cx| turn.poll_next_turn(cx)).await;
         assert_eq!(turn.bytes_left(), TURN_BYTES);
+    }
+
+    #[actix::test]
+    async fn the_delay_of_a_busy_node_extends_a_turn_up_to_a_limit() {
+        let queue = queue();
+        for (delay_millis, seconds) in [(0, 1), (250, 3), (60_000, 5)] {
+            queue.state.lock().conditions.delay = Duration::from_millis(delay_millis);
+
+            let before = clock::now();
+            let began = deadline_of_turn(&queue) - Duration::from_secs(seconds);
+
+            assert!((before..=clock::now()).contains(&began));
+        }
     }
 }
