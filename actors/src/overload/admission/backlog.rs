@@ -19,6 +19,8 @@ const WAITING_MIN: usize = 16;
 pub(super) struct Backlog {
     /// The number of waiting logins for each key. The logins of one account have one key, so they cannot form a backlog.
     waiting: HashMap<u64, usize>,
+    /// The number of those logins that wait for a password hash.
+    pub(super) awaiting_hashes: usize,
     /// The completed logins. Each one decays with the time constant [`WAIT_TARGET`].
     completed: f64,
 }
@@ -34,10 +36,10 @@ impl Backlog {
         self.len() > WAITING_MIN * threads + self.completed as usize
     }
 
-    /// The expected wait of a further login. A few slow logins on a quiet node do not count.
-    pub(super) fn expected_wait(&self, threads: usize) -> Duration {
+    /// The expected wait for a password hash. A few slow logins on a quiet node do not count.
+    pub(super) fn expected_hash_wait(&self, threads: usize) -> Duration {
         let always_allowed = WAITING_MIN * threads;
-        let waiting = self.len().saturating_sub(always_allowed);
+        let waiting = self.awaiting_hashes.saturating_sub(always_allowed);
         WAIT_TARGET.mul_f64(waiting as f64 / (always_allowed as f64 + self.completed))
     }
 

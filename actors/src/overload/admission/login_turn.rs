@@ -50,6 +50,8 @@ pub struct LoginTurn {
     has_logged_in: bool,
     /// Its key in the [backlog](super::backlog), while it waits for this server.
     backlog_key: Option<u64>,
+    /// It waits there for a password hash.
+    awaits_hash: bool,
 }
 
 impl LoginTurn {
@@ -67,6 +69,7 @@ impl LoginTurn {
             work: Duration::ZERO,
             has_logged_in: false,
             backlog_key: None,
+            awaits_hash: false,
         }
     }
 
@@ -102,7 +105,13 @@ impl LoginTurn {
     /// That wait does not count while most passwords are wrong. Otherwise guesses from many networks would slow down all logins.
     pub(crate) fn begin_wait_for_hash(&mut self) {
         let is_guessing = self.queue.state.lock().peers.do_most_logins_fail();
-        if is_guessing { self.end_wait() } else { self.begin_wait(None) }
+        if is_guessing {
+            return self.end_wait();
+        }
+
+        self.begin_wait(None);
+        self.awaits_hash = true;
+        self.queue.state.lock().backlog.awaiting_hashes += 1;
     }
 
     /// A password was wrong.
@@ -112,6 +121,9 @@ impl LoginTurn {
 
     /// The server has answered.
     pub(crate) fn end_wait(&mut self) {
+        if std::mem::take(&mut self.awaits_hash) {
+            self.queue.state.lock().backlog.awaiting_hashes -= 1;
+        }
         if let Some(key) = self.backlog_key.take() {
             self.queue.update(|state| state.backlog.end_wait(key));
         }

@@ -336,14 +336,19 @@ impl AdmissionQueue {
         connections + delayed.max(state.sessions.waiting.len())
     }
 
-    /// The longest present wait at a gate, outside the networks of [strangers](peers), or the wait of the admitted logins if it is longer.
+    /// The longest present wait at a gate, outside the networks of [strangers](peers).
+    /// The wait for a password hash counts too, unless most passwords are wrong.
     pub fn longest_wait(&self) -> Duration {
         let state = self.state.lock();
         let oldest_at = |gate: &GateQueue| gate.waiting.oldest(|network| !state.peers.has_strangers(network));
 
         let oldest = [&state.connections, &state.sessions].into_iter().filter_map(oldest_at).min();
         let at_gates = oldest.map_or(Duration::ZERO, |since| clock::now().saturating_sub(since));
-        at_gates.max(state.backlog.expected_wait(state.conditions.threads).min(WAIT_MAX))
+        if state.peers.do_most_logins_fail() {
+            return at_gates;
+        }
+
+        at_gates.max(state.backlog.expected_hash_wait(state.conditions.threads).min(WAIT_MAX))
     }
 
     /// Changes the state at the present time, and gives the turns that are due.

@@ -239,4 +239,12 @@ async fn many_admitted_logins_that_wait_for_their_hashes_are_load() {
         }
         assert_eq!(queue.longest_wait(), Duration::from_secs(expected_seconds));
     }
+
+    // Guests can cause this wait.
+    logins.iter_mut().for_each(|turn| turn.begin_wait(None));
+    assert_eq!(queue.longest_wait(), Duration::ZERO);
+
+    logins.iter_mut().for_each(LoginTurn::begin_wait_for_hash);
+    logins[0].note_failure();
+    assert_eq!(queue.longest_wait(), Duration::ZERO);
 }
