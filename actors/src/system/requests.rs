@@ -9,7 +9,7 @@ use muster_proto::stanza::{Stanza, Trace};
 
 use super::System;
 use crate::delivery::completion::{DeliveryContext, IdempotencyKey};
-use crate::overload::address_limits::LimitedAddress;
+use crate::overload::address_limits::{AddressLimit, LimitedAddress};
 use crate::overload::failed_logins::{Attempt, LoginSource, Secret};
 use crate::requests::{RequestError, Requests};
 use crate::router::entity_requests::{parse_response, until_safe};
@@ -80,7 +80,7 @@ impl System {
     }
 
     /// Adds an entry to [`Self::limited_addresses`].
-    pub fn note_limited(&self, address: IpAddr, limit: crate::AddressLimit) {
+    pub fn note_limited(&self, address: IpAddr, limit: AddressLimit) {
         self.context().overload.address_limits.note_reached(limit, address, None, clock::now());
     }
 
