@@ -15,9 +15,7 @@ pub(super) fn process_time() -> Duration {
 }
 
 /// The processor time of this thread.
-///
-/// Linux enforces a CPU quota at each reading. Frequent readings therefore cut the work into shorter slices, which cost a fifth more.
-pub(super) fn thread_time() -> Duration {
+pub(crate) fn thread_time() -> Duration {
     cpu_time(ClockId::ThreadCPUTime)
 }
 

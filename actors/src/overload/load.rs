@@ -162,17 +162,11 @@ impl LoadMeter {
         readings.threads.iter().map(|thread| thread.at(now).utilization).fold(readings.quota_used, f64::max)
     }
 
-    /// From 0 to 1: the part of its busy time in which the slowest thread runs. In the rest, it waits for a core or for its quota.
-    pub(crate) fn running_part(&self) -> f64 {
-        let readings = self.0.lock();
-        let busy = readings.threads.iter().filter(|thread| thread.utilization >= UTILIZATION_MIN);
-        busy.map(|thread| thread.cores / thread.utilization).fold(1.0, f64::min)
-    }
-
     /// From 0 to 1: the share of a core that the slowest thread gets while it has work. More work does not reduce it.
     pub(crate) fn thread_cores(&self) -> f64 {
-        let quota = self.0.lock().quota;
-        self.running_part().min(quota)
+        let readings = self.0.lock();
+        let busy = readings.threads.iter().filter(|thread| thread.utilization >= UTILIZATION_MIN);
+        busy.map(|thread| thread.cores / thread.utilization).fold(readings.quota.min(1.0), f64::min)
     }
 
     /// The cores that this number of busy threads would get, within the CPU quota and beside other processes.

@@ -3,7 +3,7 @@
 //! | state of the node | share of logins |
 //! |---|---|
 //! | normal | three quarters |
-//! | online users wait, here or at the busier peers | one half |
+//! | online users wait, here or at the busier peers | a third |
 //! | admitted logins form a [backlog](super::backlog) | one part in 32 |
 //!
 //! The node measures what a turn costs, and gives as many turns as the share pays for. So no rate is configured.
@@ -15,7 +15,7 @@ use super::{Conditions, Rate};
 /// The share while nobody waits.
 const SHARE_NORMAL: f64 = 0.75;
 /// The share while online users wait.
-const SHARE_BUSY: f64 = 0.5;
+const SHARE_BUSY: f64 = 1.0 / 3.0;
 /// The share during a backlog. It is not zero, so no peer can stop the logins of the others.
 const SHARE_BACKLOG: f64 = 1.0 / 32.0;
 /// The work that each core accepts at once after a quiet time.
@@ -108,7 +108,7 @@ mod tests {
         play(&mut budget, 4, true);
 
         assert_eq!(turns_per_second(&budget, IDLE, false), 375.0);
-        assert_eq!(turns_per_second(&budget, busy, false), 250.0);
+        assert_eq!(turns_per_second(&budget, busy, false), 167.0);
         assert_eq!(turns_per_second(&budget, IDLE, true), 16.0);
     }
 

@@ -14,6 +14,7 @@ use jid::BareJid;
 use muster_cluster::{clock, hash64};
 
 use super::{AdmissionQueue, Gate, Path, PeerClass, QueueEntry};
+use crate::overload::cpu_quota::thread_time;
 
 /// The time after a turn in which the node begins to read, and works on a TLS handshake.
 const TURN_TIME: Duration = Duration::from_secs(1);
@@ -22,8 +23,6 @@ const TURN_TIME: Duration = Duration::from_secs(1);
 const HANDSHAKE_STEPS: u32 = 8;
 /// The longest delay of a step that counts.
 const STEP_DELAY_MAX: Duration = Duration::from_millis(500);
-/// The longest time that one step counts for. A pause of the process is no cost of a login.
-const STEP_TIME_MAX: Duration = Duration::from_millis(250);
 /// The input before a session that one turn covers. A login needs about half of it.
 pub(super) const TURN_BYTES: usize = 4 * 1024;
 /// A shorter read counts as this number of bytes.
@@ -73,15 +72,10 @@ impl LoginTurn {
         }
     }
 
-    /// Counts a step of the login that has occupied its thread for this time.
-    ///
-    /// The processor time is estimated from that, because [its clock](crate::overload::cpu_quota::thread_time) is too costly to read.
-    pub(crate) fn count_work(&mut self, elapsed: Duration) {
-        let mut state = self.queue.state.lock();
-        let work = elapsed.min(STEP_TIME_MAX).mul_f64(state.conditions.running_part);
-
+    /// Counts processor time that a thread has spent on the login.
+    pub(crate) fn count_work(&mut self, work: Duration) {
         self.work += work;
-        state.budget.count_work(work);
+        self.queue.state.lock().budget.count_work(work);
     }
 
     /// The login waits for this server. `account` is set if the peer has proved to have it.
@@ -225,9 +219,9 @@ impl LoginTurn {
                 ready!(self.poll_next_turn(cx));
             }
 
-            let before = clock::now();
+            let before = thread_time();
             let polled = handshake.as_mut().poll(cx);
-            self.count_work(clock::now().saturating_sub(before).mul_f64(weight));
+            self.count_work(thread_time().saturating_sub(before).mul_f64(weight));
             polled
         })
         .await;

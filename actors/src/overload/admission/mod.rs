@@ -98,13 +98,11 @@ struct Conditions {
     threads: usize,
     /// The cores that those threads can use.
     cores: f64,
-    /// See [`LoadMeter::running_part`].
-    running_part: f64,
 }
 
 impl Conditions {
     const fn idle(threads: usize) -> Self {
-        Self { delay: Duration::ZERO, utilization: 0.0, threads, cores: threads as f64, running_part: 1.0 }
+        Self { delay: Duration::ZERO, utilization: 0.0, threads, cores: threads as f64 }
     }
 
     fn do_users_wait(self) -> bool {
@@ -283,13 +281,11 @@ impl AdmissionQueue {
     /// Reads the load of the node. Called periodically.
     pub(super) fn tick(&self) {
         let threads = self.state.lock().conditions.threads;
-        let cores = self.load.cores(threads);
         let conditions = Conditions {
             delay: self.load.cluster_delay(),
             utilization: self.load.utilization(),
             threads,
-            cores,
-            running_part: self.load.running_part().max(cores / threads as f64),
+            cores: self.load.cores(threads),
         };
 
         self.update(|state| {
