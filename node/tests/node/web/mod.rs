@@ -308,7 +308,8 @@ fn the_xml_of_bosh_costs_more_than_its_size() {
 fn silent_connections_do_not_keep_their_address_out() {
     let folder = tempfile::tempdir().unwrap();
     let (running, address, _) = node(folder.path());
-    let address_max = muster_config::Listener { kind: Kind::Http, ..Default::default() }.connection_limit() / 2;
+    let address_max =
+        muster_config::Listener { kind: Kind::Http, ..Default::default() }.connection_limit() / 2;
 
     let _silent = Vec::from_iter((0..address_max).map(|_| dial(address)));
 
