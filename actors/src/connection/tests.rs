@@ -443,6 +443,7 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
         let mut client = limited_client(&context, admit(1, 2).unwrap(), &header()).await;
         if !waits {
             hears(&mut client, "</stream:features>").await;
+            assert!(admit(1, 1).is_none(), "all connections of this address are logging in");
         }
 
         assert!(admit(2, 1).is_some());

@@ -246,8 +246,8 @@ mod tests {
         }
 
         assert_eq!(budget.charge([198, 51, 100, 1].into(), 16 * MIB).await, Ok(Duration::ZERO));
-        let delay = budget.charge([192, 0, 2, 5].into(), 16 * MIB).await.unwrap();
-        assert_eq!(delay.as_secs_f64().round(), 1.0);
+        // The bucket rounds each turn down to microseconds, so the delay is slightly less than a second.
+        assert_eq!(budget.charge([192, 0, 2, 5].into(), 16 * MIB).await, Ok(Duration::from_millis(998)));
     }
 
     #[tokio::test(start_paused = true)]

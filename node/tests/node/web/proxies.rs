@@ -180,7 +180,8 @@ fn an_http_proxy_names_the_clients_of_websockets_and_bosh() {
         (shake_hands(&mut tcp, "/xmpp-websocket", "localhost", &more)[9..12].to_owned(), tcp)
     };
     let mut held = [websocket(ROMEO, HTTPS), websocket(TYBALT, HTTPS)];
-    for (_, tcp) in &mut held {
+    for (status, tcp) in &mut held {
+        assert_eq!(status, "101");
         say(tcp, OPEN);
         until(tcp, "</stream:features>");
     }
