@@ -50,7 +50,7 @@ pub use overload::json;
 pub use overload::planned::pause_after;
 pub use overload::rate_limits::Admission;
 pub use overload::{
-    FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder,
+    FairPermit, FairSemaphore, KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder, Priority,
     RefusalCause, ShareKey, Shares,
 };
 pub use runtime::clock::{local_clocks, now};

@@ -438,7 +438,9 @@ async fn a_full_node_evicts_a_connection_without_a_session_before_and_after_its_
         }
         let admit = |host: u8, free| context.overload.rate_limits.admit([192, 0, host, 1].into(), free);
         let older = [(); 7].map(|()| admit(1, 9).unwrap());
-        older.iter().for_each(|admission| admission.evictable().unwrap().set_busy(true));
+        older
+            .iter()
+            .for_each(|admission| admission.evictable().unwrap().set_priority(crate::Priority::Protected));
 
         let mut client = limited_client(&context, admit(1, 2).unwrap(), &header()).await;
         if !waits {

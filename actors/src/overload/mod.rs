@@ -49,7 +49,7 @@ use address_limits::AddressLimits;
 use admission::AdmissionQueue;
 use failed_logins::FailedLogins;
 use load::LoadMeter;
-pub use network_limit::{NetworkLimit, NetworkPermit, PermitHolder};
+pub use network_limit::{NetworkLimit, NetworkPermit, PermitHolder, Priority};
 use pacer::Pacer;
 use rate_limits::RateLimits;
 pub use refusals::RefusalCause;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::address_limits::{AddressLimit, AddressLimits, network};
 use super::admission::LoginTurn;
-use super::{KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder};
+use super::{KeyedSemaphore, NetworkLimit, NetworkPermit, Permit, PermitHolder, Priority};
 use crate::runtime::metrics;
 
 /// The time for which a new account counts.
@@ -70,7 +70,7 @@ impl Admission {
     pub(crate) fn begin_login(&mut self, turn: Box<LoginTurn>) {
         self.login = Some(turn);
         if let Some(holder) = self.evictable() {
-            holder.set_busy(true);
+            holder.set_priority(Priority::Protected);
         }
     }
 
@@ -84,7 +84,7 @@ impl RateLimits {
     pub(super) fn new(limits: Arc<AddressLimits>) -> Self {
         Self {
             limits,
-            connections: NetworkLimit::new(Duration::ZERO, metrics::connection_evicted),
+            connections: NetworkLimit::of_connections(Duration::ZERO, metrics::connection_evicted),
             relayed: KeyedSemaphore::new(usize::MAX, RELAYED_CONNECTIONS_MAX),
             registrations: Mutex::default(),
         }
@@ -92,16 +92,16 @@ impl RateLimits {
 
     /// Counts a new connection of an address, while the node has room for `free` more. `None` refuses the connection.
     ///
-    /// At the limit of the address, the connection replaces the oldest one that has not had its turn.
+    /// At the limit of the address, the connection replaces an old one that has not had its turn.
     pub fn admit(&self, address: IpAddr, free: usize) -> Option<Admission> {
         let limit = AddressLimit::ConnectionsPerAddressMax;
         let address_max = usize::try_from(self.limits.value(limit, address)).unwrap_or(usize::MAX);
         let total_max = free.saturating_add(self.connections.count());
         let holder = PermitHolder::default();
 
-        let is_at_limit = self.connections.count_of(address) >= address_max;
         let permit = self.connections.try_acquire((address, &holder), address_max, total_max);
-        if (is_at_limit || permit.is_none()) && self.limits.note_reached(limit, address, None, clock::now()) {
+        let is_at_limit = permit.as_ref().is_none_or(NetworkPermit::has_replaced_own);
+        if is_at_limit && self.limits.note_reached(limit, address, None, clock::now()) {
             tracing::info!(peer = %address, "an address has too many connections without a session; some are closed");
         }
 
@@ -169,7 +169,9 @@ mod tests {
 
     /// A connection whose login has begun.
     fn logging_in(limits: &RateLimits, address: IpAddr) -> Option<Admission> {
-        limits.admit(address, usize::MAX).inspect(|admission| admission.evictable().unwrap().set_busy(true))
+        limits
+            .admit(address, usize::MAX)
+            .inspect(|admission| admission.evictable().unwrap().set_priority(Priority::Protected))
     }
 
     #[test]

@@ -44,7 +44,7 @@ const BODY_BYTES_MAX: usize = 32 * MIB;
 const IMPORT_BYTES_MAX: usize = 192 * MIB;
 
 /// The refusal of input that would wait too long.
-pub(super) const TOO_MUCH: Refusal =
+const TOO_MUCH: Refusal =
     (StatusCode::TOO_MANY_REQUESTS, "this address or its network sends too much: try again later");
 
 /// The permits for the memory of one body.
@@ -103,8 +103,8 @@ impl Budget {
             rates: is_rate_limited.then(Mutex::default),
             backend: OnceLock::new(),
             since: Instant::now(),
-            bodies: NetworkLimit::new(Duration::ZERO, || count_excess("memory")),
-            imports: NetworkLimit::new(Duration::ZERO, || count_excess("memory")),
+            bodies: NetworkLimit::of_memory(|| count_excess("memory")),
+            imports: NetworkLimit::of_memory(|| count_excess("memory")),
         }
     }
 
@@ -113,10 +113,11 @@ impl Budget {
         let Some(rates) = &self.rates else { return Ok(Duration::ZERO) };
         let began = Instant::now();
         let factor = self.backend().map_or(1, |backend| backend.options().limits.address_factor(address));
+        let key = network_and_address(address);
+        let bytes = bytes as u64 / factor;
 
         // Without `unconstrained`, the lock of the turns would yield to other tasks, which would look like a delay.
-        let mut taken =
-            pin!(unconstrained(self.take(rates, network_and_address(address), bytes as u64 / factor)));
+        let mut taken = pin!(unconstrained(self.take(rates, key, bytes)));
         let at_once = poll_immediate(&mut taken).await;
         if at_once == Some(Ok(())) {
             return Ok(Duration::ZERO);
@@ -125,7 +126,12 @@ impl Budget {
         count_excess("rate");
         self.note_limited(address, AddressLimit::HttpInput);
         at_once.transpose()?;
-        timeout_at(began + WAIT_MAX, taken).await.unwrap_or(Err(TOO_MUCH))?;
+
+        if timeout_at(began + WAIT_MAX, taken).await.is_err() {
+            // Refused input leaves no debt.
+            rates.lock().addresses.entry(key).and_modify(|own| own.bucket.refund(bytes, &RATE));
+            return Err(TOO_MUCH);
+        }
         Ok(began.elapsed())
     }
 
@@ -268,5 +274,17 @@ mod tests {
             budget.charge([192, 0, 2, 200].into(), MIB).await.unwrap() < Duration::from_millis(200),
             "no debt is left"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn input_that_waits_too_long_for_its_network_is_refunded_to_its_address() {
+        let budget = Budget::new(true);
+        let charge = |host: u8, bytes| budget.charge([192, 0, 2, host].into(), bytes);
+
+        // The rate of each address allows this input after nine seconds. That of the network does not.
+        let flood = futures_util::future::join_all((0..10).map(|host| charge(host, 52 * MIB))).await;
+
+        assert_eq!(flood[9], Err(TOO_MUCH));
+        assert!(charge(9, 12 * MIB).await.unwrap() < Duration::from_secs(1));
     }
 }

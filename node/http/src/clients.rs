@@ -8,7 +8,7 @@ use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use muster_actors::{
-    AddressLimit, AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder,
+    AddressLimit, AdmissionQueue, LoginTurn, NetworkLimit, NetworkPermit, PeerClass, PermitHolder, Priority,
     closed_by_peer,
 };
 use tokio::net::TcpStream;
@@ -60,9 +60,9 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn new(settings: &Listener) -> Self {
-        let permits = NetworkLimit::new(GRACE_PERIOD, || count_excess("connections"));
-        let [waiting, waiting_known] =
-            [(); 2].map(|()| NetworkLimit::new(Duration::ZERO, || count_excess("waiting_connections")));
+        let permits = NetworkLimit::of_connections(GRACE_PERIOD, || count_excess("connections"));
+        let [waiting, waiting_known] = [(); 2]
+            .map(|()| NetworkLimit::of_connections(Duration::ZERO, || count_excess("waiting_connections")));
         let (budget, needs_proxy_tls) = (Budget::new(settings.rate_limited), settings.needs_proxy_tls());
         Self { settings: settings.clone(), budget, needs_proxy_tls, permits, waiting, waiting_known }
     }
@@ -78,9 +78,8 @@ impl Clients {
         let total_max = self.settings.connection_limit().div_ceil(divisor);
         let address_max = total_max.div_ceil(2);
 
-        let is_at_limit = limit.count_of(client.0) >= address_max;
         let permit = limit.try_acquire(client, address_max, total_max);
-        if is_at_limit || permit.is_none() {
+        if permit.as_ref().is_none_or(NetworkPermit::has_replaced_own) {
             self.budget.note_limited(client.0, AddressLimit::HttpConnections);
         }
         permit
@@ -139,7 +138,7 @@ impl Clients {
         // The budget of the listener limits the rate of HTTP connections.
         let turn = queue.acquire(class, client.0, false, leaves).await.ok()?;
 
-        client.1.set_busy(true);
+        client.1.set_priority(Priority::Anonymous);
         Some(turn)
     }
 
@@ -259,7 +258,7 @@ mod tests {
     fn one_client_of_a_proxy_gets_half_of_the_requests_in_progress() {
         let clients = clients(ListenerTls::Direct, false);
         let holder = PermitHolder::default();
-        holder.set_busy(true);
+        holder.set_priority(Priority::Protected);
         let from = |client| clients.identify(&mut request("10.0.0.1", &[client]), &holder);
         let held = [from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.7"), from("192.0.2.8")];
         assert_eq!(held.each_ref().map(Result::is_ok), [true, true, false, true]);

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use muster_actors::{AcceptedStream, LoginTurn, PermitHolder};
+use muster_actors::{AcceptedStream, LoginTurn, PermitHolder, Priority};
 use openssl::ssl::{Ssl, SslContext};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
@@ -217,7 +217,7 @@ impl AsyncWrite for Connection {
         ready!(Pin::new(&mut self.transport).poll_flush(cx))?;
         if self.demand.phase.get() == Phase::Response {
             self.is_at_line_start = false;
-            self.demand.holder.set_busy(false);
+            self.demand.holder.set_priority(Priority::Idle);
             self.demand.set(Phase::Head);
         }
         Poll::Ready(Ok(()))

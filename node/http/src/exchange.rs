@@ -17,7 +17,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::web::Bytes;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use futures_util::{StreamExt, stream};
-use muster_actors::{NetworkPermit, PermitHolder};
+use muster_actors::{NetworkPermit, PermitHolder, Priority};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess};
@@ -46,6 +46,13 @@ pub(super) fn take_memory(request: &HttpRequest, holder: &PermitHolder) -> Memor
     memory
 }
 
+/// The request has proved that it is from a user. Until its response is written, no new connection replaces its connection.
+pub fn protect_connection(request: &HttpRequest) {
+    if let Some(demand) = request.conn_data::<Rc<Demand>>() {
+        demand.holder.set_priority(Priority::Protected);
+    }
+}
+
 /// Answers a request by `handler`, unless the client has exceeded a limit.
 pub(super) async fn run(
     mut request: Request,
@@ -55,7 +62,7 @@ pub(super) async fn run(
 ) -> HttpResponse<ResponseBody> {
     let demand = request.conn_data::<Rc<Demand>>().cloned().unwrap_or_default();
     let (holder, is_get) = (&demand.holder, request.method() == Method::GET);
-    holder.set_busy(true);
+    holder.set_priority(Priority::Anonymous);
     if kind == BodyKind::File {
         // The transfer of a file is no login.
         demand.turn.take();
@@ -257,7 +264,7 @@ mod tests {
         };
         for (seconds, status) in [(1, 200), (3, 503)] {
             let (clients, others) = (Arc::new(Clients::new(&listener)), PermitHolder::default());
-            others.set_busy(true);
+            others.set_priority(Priority::Protected);
             let acquire = |network| clients.identify(request(network).head_mut(), &others).unwrap();
             let _older = [1; 7].map(acquire);
             let handler = async |_| {

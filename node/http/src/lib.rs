@@ -13,6 +13,7 @@ mod server;
 pub mod upload;
 pub mod websocket;
 
+pub use exchange::protect_connection;
 pub use listener::HttpListener;
 pub use server::{Backend, Routes, serve};
 

@@ -13,7 +13,7 @@ use actix_web::dev::{AppConfig, Server, ServiceResponse};
 use actix_web::web::Data;
 use actix_web::{App, Error, HttpResponse};
 use futures_util::future::LocalBoxFuture;
-use muster_actors::{PeerClass, System};
+use muster_actors::{PeerClass, Priority, System};
 use muster_proto::options::Options;
 use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
@@ -140,7 +140,7 @@ impl Worker {
                 match holder.run(&mut serve).await {
                     Ok(outcome) => outcome,
                     // The request has one grace period for its response or status 503. The client has another one to read that.
-                    Err(grace_period) if holder.is_busy() => {
+                    Err(grace_period) if holder.priority() > Priority::Idle => {
                         timeout(2 * grace_period, serve).await.unwrap_or(Ok(()))
                     }
                     Err(_) => Ok(()),

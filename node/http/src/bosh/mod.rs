@@ -31,7 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::budget::{TOO_MUCH, xml_cost};
+use super::budget::xml_cost;
 use super::clients::TOO_MANY;
 use super::connection::Demand;
 use super::listener::{HttpListener, header_text};
@@ -51,10 +51,24 @@ const QUEUED_REQUESTS_MAX: usize = 8;
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// The start of a request, in bytes. The node parses it for anybody, because it names the session.
 const START_BYTES: usize = 1024;
-/// The condition of a node that takes no new sessions (XEP-0124 §17.2).
-const NOT_SERVING: &str = "system-shutdown";
-/// The condition for a session that does not exist, or has ended (XEP-0124 §17.2).
-const NO_SESSION: &str = "item-not-found";
+/// The session does not exist, or has ended.
+const NO_SESSION: Error = Error::Terminal("item-not-found");
+/// The body is malformed.
+const BAD_REQUEST: Error = Error::Terminal("bad-request");
+/// The client has exceeded a limit.
+const POLICY_VIOLATION: Error = Error::Terminal("policy-violation");
+
+/// Why a request does not reach a session.
+enum Error {
+    /// A terminal binding condition (XEP-0124 §17.2).
+    Terminal(&'static str),
+    /// This node takes no new sessions.
+    NotServing,
+    /// The body is too large.
+    TooLarge,
+    /// The client's address or network sends too much.
+    RateLimited,
+}
 
 /// The queue of a session, the holder of the memory for its bodies, and whether its client has authenticated.
 type Entry = (mpsc::Sender<Request>, PermitHolder, Arc<AtomicBool>);
@@ -77,8 +91,8 @@ impl Sessions {
         self.entries.lock()
     }
 
-    /// Whether the start of this request names an authenticated session. The error is that of [`read`].
-    fn is_from_user(&self, bytes: &[u8], limits: &Limits) -> Result<bool, Option<&'static str>> {
+    /// Whether the start of this request names an authenticated session.
+    fn is_from_user(&self, bytes: &[u8], limits: &Limits) -> Result<bool, Error> {
         let tag = Body::parse_tag(&bytes[..bytes.len().min(START_BYTES)], limits);
         let Some(sid) = tag.as_ref().and_then(|tag| tag.attribute("sid")) else { return Ok(false) };
 
@@ -111,23 +125,23 @@ async fn request(
 
     let (status, condition) = match answer(&request, payload, &listener, &**backend).await {
         Ok(body) => return response.body(body),
-        // The session continues, and the client can repeat its request (XEP-0124 §14.3).
-        Err(Some(why)) if why == TOO_MUCH.1 => return response.status(TOO_MUCH.0).finish(),
+        Err(Error::Terminal(condition)) => (StatusCode::OK, condition),
         // With this status, a proxy tries another node.
-        Err(Some(NOT_SERVING)) => (StatusCode::SERVICE_UNAVAILABLE, NOT_SERVING),
-        Err(Some(condition)) => (StatusCode::OK, condition),
-        Err(None) => (StatusCode::PAYLOAD_TOO_LARGE, "policy-violation"),
+        Err(Error::NotServing) => (StatusCode::SERVICE_UNAVAILABLE, "system-shutdown"),
+        Err(Error::TooLarge) => (StatusCode::PAYLOAD_TOO_LARGE, "policy-violation"),
+        // The session continues, and the client may repeat its request (XEP-0124 §17.1).
+        Err(Error::RateLimited) => return response.status(StatusCode::TOO_MANY_REQUESTS).finish(),
     };
     response.status(status).body(body::terminate(Some(condition)))
 }
 
-/// Passes a request to its session, and returns the body of the response. The error is that of [`read`].
+/// Passes a request to its session, and returns the body of the response.
 async fn answer(
     request: &HttpRequest,
     payload: Payload,
     listener: &Data<HttpListener>,
     backend: &dyn Backend,
-) -> Result<String, Option<&'static str>> {
+) -> Result<String, Error> {
     let body = read(request, payload, listener, backend).await?;
 
     let turn = request.conn_data::<Rc<Demand>>().and_then(|demand| demand.turn.take());
@@ -135,6 +149,9 @@ async fn answer(
     let entry = body.attribute("sid").map(|sid| listener.sessions.all().get(sid).cloned());
     let is_user =
         entry.iter().flatten().any(|(.., is_authenticated)| is_authenticated.load(Ordering::Relaxed));
+    if is_user {
+        exchange::protect_connection(request);
+    }
     let _user = request
         .peer_addr()
         .filter(|_| is_user)
@@ -147,55 +164,60 @@ async fn answer(
     let (reply, answered) = oneshot::channel();
     let memory = exchange::take_memory(request, &holder);
     session.send(Request { body, memory, reply }).await.map_err(|_| NO_SESSION)?;
-    answered.await.map_err(|_| Some(NO_SESSION))
+    answered.await.map_err(|_| NO_SESSION)
 }
 
-/// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), the text of [`TOO_MUCH`], or `None` if the body is too large.
+/// Reads the body of a request.
 async fn read(
     request: &HttpRequest,
     payload: Payload,
     listener: &HttpListener,
     backend: &dyn Backend,
-) -> Result<Body, Option<&'static str>> {
+) -> Result<Body, Error> {
     let options = backend.options();
     let limits = &options.limits;
     let bytes = receive(request, payload, listener, limits).await?;
-    let peer = request.peer_addr().ok_or(NOT_SERVING)?;
-    let parse = || Body::parse(&bytes, limits).ok_or(Some("bad-request"));
+    let peer = request.peer_addr().ok_or(Error::NotServing)?;
+    let parse = || Body::parse(&bytes, limits).ok_or(BAD_REQUEST);
 
     // The limits of a session see only valid requests, so the client's address pays for the parsing.
     if bytes.len() <= START_BYTES || listener.sessions.is_from_user(&bytes, limits)? {
-        listener.clients.budget.charge(peer.ip(), xml_cost(bytes.len())).await.map_err(|(_, why)| why)?;
+        listener
+            .clients
+            .budget
+            .charge(peer.ip(), xml_cost(bytes.len()))
+            .await
+            .map_err(|_| Error::RateLimited)?;
         return parse();
     }
 
     // Before a login, the parsing of a larger request counts for the budget of logins.
-    let system = backend.system().ok_or(NOT_SERVING)?;
+    let system = backend.system().ok_or(Error::NotServing)?;
     let turn = system.admission_queue().acquire_for_request(peer.ip(), bytes.len()).await;
-    let mut turn = turn.map_err(|_| "policy-violation")?;
+    let mut turn = turn.map_err(|_| POLICY_VIOLATION)?;
     turn.run(listener.settings.threads, async { parse() }).await
 }
 
-/// Receives the bytes of a body. The error is that of [`read`].
+/// Receives the bytes of a body.
 async fn receive(
     request: &HttpRequest,
     mut payload: Payload,
     listener: &HttpListener,
     limits: &Limits,
-) -> Result<Vec<u8>, Option<&'static str>> {
+) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let bytes_max = limits.stanza_bytes_max + SMALL_BYTES_MAX;
     let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
     while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
         let Some(part) = payload.next().await else { return Ok(bytes) };
-        let part = part.map_err(|_| Some("bad-request"))?;
+        let part = part.map_err(|_| BAD_REQUEST)?;
         let becomes_large = bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX;
         if becomes_large && !listener.sessions.is_from_user(&bytes, limits)? {
             break;
         }
         bytes.extend_from_slice(&part);
     }
-    Err(None)
+    Err(Error::TooLarge)
 }
 
 /// Answers the preflight request of a browser, which precedes a request from a page of another site.
@@ -229,15 +251,15 @@ fn open(
     listener: &Data<HttpListener>,
     backend: &dyn Backend,
     turn: Option<Box<LoginTurn>>,
-) -> Result<Entry, &'static str> {
+) -> Result<Entry, Error> {
     let admitted = listener.admit_stream(backend, request.peer_addr());
     let (system, mut admission) =
-        admitted.map_err(|it| if it == TOO_MANY { "policy-violation" } else { NOT_SERVING })?;
+        admitted.map_err(|it| if it == TOO_MANY { POLICY_VIOLATION } else { Error::NotServing })?;
     admission.login = turn;
     let mut id = [0; 16];
-    openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
+    openssl::rand::rand_bytes(&mut id).map_err(|_| Error::Terminal("internal-server-error"))?;
     let id = HEXLOWER.encode(&id);
-    let session = BoshSession::new(id.clone(), body).ok_or("bad-request")?;
+    let session = BoshSession::new(id.clone(), body).ok_or(BAD_REQUEST)?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };

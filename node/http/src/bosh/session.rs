@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix_web::web::BytesMut;
-use muster_actors::PermitHolder;
+use muster_actors::{PermitHolder, Priority};
 use muster_proto::stream::Framing;
 use muster_proto::xml::{Build, el, writer};
 use muster_proto::{Element, ns};
@@ -130,7 +130,7 @@ impl BoshSession {
     pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Request>, stream: DuplexStream) {
         let (mut reader, mut writer) = tokio::io::split(stream);
         // Its memory has input that the stream has not read, so it must not give way first.
-        self.holder.set_busy(true);
+        self.holder.set_priority(Priority::Protected);
         let mut evicted = std::pin::pin!(self.holder.evicted());
         self.open();
         while !self.is_terminated {
@@ -437,8 +437,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_eviction_of_its_memory_ends_a_session() {
         let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
-        let (limit, connection) =
-            (muster_actors::NetworkLimit::new(Duration::ZERO, || ()), PermitHolder::default());
+        let (limit, connection) = (muster_actors::NetworkLimit::of_memory(|| ()), PermitHolder::default());
         let acquire = |network| limit.try_acquire(([10, 0, network, 1].into(), &connection), 8, 8).unwrap();
         let memory = [1; 7].map(acquire);
         memory.iter().for_each(|permit| permit.transfer(&session.holder));

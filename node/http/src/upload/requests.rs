@@ -17,6 +17,7 @@ use muster_proto::uri;
 use tokio::io::AsyncWriteExt;
 
 use super::{FileDirectory, Files};
+use crate::protect_connection;
 
 muster_metrics::declare! {
     Counter muster_uploads_total(): "Files that users have uploaded to this node.";
@@ -84,6 +85,8 @@ async fn receive(
     if !slot.matches_type(header(header::CONTENT_TYPE)) {
         return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced type.\n"));
     }
+
+    protect_connection(request);
     save(directory, &location, &slot, body).await.map_err(|error| {
         match error.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
@@ -153,6 +156,9 @@ async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refu
     let path = directory.path_of(&location);
     let opened = web::block(move || NamedFile::open(path)).await;
     let file = opened.ok().and_then(Result::ok).ok_or(NO_FILE)?;
+    // The URL of a file is a secret.
+    protect_connection(request);
+
     let (disposition, media_type) = match location.media_type().and_then(|kind| kind.parse().ok()) {
         Some(media_type) => (DispositionType::Inline, media_type),
         None => (DispositionType::Attachment, mime::APPLICATION_OCTET_STREAM),

@@ -89,6 +89,8 @@ pub(super) async fn check(
         Ok(caller) => caller,
         Err(refused) => return Ok(request.into_response(refused.error_response())),
     };
+    muster_http::protect_connection(request.request());
+
     let (peer, method) = (request.peer_addr().map(|peer| peer.ip()), request.method().clone());
     let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
     if let (Some(system), Some(peer), None) = (system, peer, caller.tenant()) {

@@ -303,19 +303,44 @@ fn the_xml_of_bosh_costs_more_than_its_size() {
     running.stop().unwrap();
 }
 
+/// Begins a request whose body never arrives. Returns when the node has read its head.
+fn start_slow_request(mut stream: TcpStream) -> TcpStream {
+    let head =
+        "POST /http-bind HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 99\r\n\r\n";
+    stream.write_all(head.as_bytes()).unwrap();
+    until(&mut stream, "100 Continue");
+    stream
+}
+
 #[test]
 #[ignore = "slow: make test-all"]
-fn silent_connections_do_not_keep_their_address_out() {
-    let folder = tempfile::tempdir().unwrap();
-    let (running, address, _) = node(folder.path());
+fn silent_or_slow_connections_keep_no_user_of_their_address_out() {
     let address_max =
         muster_config::Listener { kind: Kind::Http, ..Default::default() }.connection_limit() / 2;
 
-    let _silent = Vec::from_iter((0..address_max).map(|_| dial(address)));
+    for begin in [std::convert::identity, start_slow_request] {
+        let folder = tempfile::tempdir().unwrap();
+        let (running, address, _) = node(folder.path());
+        let receiver = BoshClient::login(address);
+        let mut poll = start_post(address, &format!("sid='{}' rid='{}'>", receiver.sid, receiver.rid + 1));
 
-    BoshClient::login(address);
-    assert!(lists_limit(&running, AddressLimit::HttpConnections));
-    running.stop().unwrap();
+        let mut strangers = Vec::new();
+        while !lists_limit(&running, AddressLimit::HttpConnections) {
+            assert!(strangers.len() < 2 * address_max);
+            strangers.push(begin(dial(address)));
+        }
+
+        let to = &receiver.jid;
+        let message = format!("><message xmlns='jabber:client' to='{to}'><body>meanwhile</body></message>");
+        let mut sender = BoshClient::login(address);
+        sender.exchange(
+            &format!("{message}<iq xmlns='jabber:client' type='get' id='fence'><a xmlns='b'/></iq>"),
+            "fence",
+        );
+
+        assert!(until(&mut poll, "\r\n").starts_with("HTTP/1.1 200"), "the oldest connection was protected");
+        running.stop().unwrap();
+    }
 }
 
 #[test]
