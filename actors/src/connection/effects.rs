@@ -22,6 +22,7 @@ use crate::account_providers::key_derivation::{offload_login, while_active};
 
 use crate::federation::dane::PeerCertificates;
 use crate::overload::admission::LoginTurn;
+use crate::overload::cpu_quota::timed;
 use crate::overload::failed_logins::Secret;
 
 /// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
@@ -193,12 +194,16 @@ impl Socket {
             (self.context.options.load_full(), self.stream.domain().unwrap_or_default().to_owned());
         let share = self.login_share();
         let derived = async move {
-            Ok(while_active(&options, &domain, offload_login(share, move || derivation.run())).await??)
+            Ok(while_active(&options, &domain, offload_login(share, move || timed(|| derivation.run())))
+                .await??)
         };
         self.await_for_client(derived, Self::cancel_attempt, ctx, |derived, socket, ctx| {
             socket.with_turn(LoginTurn::end_wait);
             match derived {
-                Ok(derived) => socket.feed(Input::Derived(derived), ctx),
+                Ok((derived, work)) => {
+                    socket.with_turn(|turn| turn.count_hash(work));
+                    socket.feed(Input::Derived(derived), ctx);
+                }
                 Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
             }
         });

@@ -39,6 +39,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
+use muster_cluster::clock;
 use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
@@ -52,7 +53,6 @@ use crate::delivery::completion::DeliveryContext;
 use crate::entity::memory::MemoryShare;
 use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::overload::admission::LoginTurn;
-use crate::overload::cpu_quota::thread_time;
 use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
 use crate::runtime::executor::PollFn;
@@ -265,13 +265,13 @@ impl Socket {
         if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
             self.waker = Some(cx.waker().clone());
         }
-        let time_before = self.admission.login.is_some().then(thread_time);
+        let time_before = self.admission.login.is_some().then(clock::now);
         self.drive(cx, ctx);
         if self.is_close_planned && self.state == State::Open && self.stream.is_closing() {
             self.continue_close(ctx);
         }
         if let Some(before) = time_before {
-            self.with_turn(|turn| turn.count_work(thread_time().saturating_sub(before)));
+            self.with_turn(|turn| turn.count_step(clock::now().saturating_sub(before)));
         }
         if self.state == State::Closed { Poll::Ready(()) } else { Poll::Pending }
     }

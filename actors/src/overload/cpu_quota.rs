@@ -15,8 +15,17 @@ pub(super) fn process_time() -> Duration {
 }
 
 /// The processor time of this thread.
-pub(crate) fn thread_time() -> Duration {
+///
+/// Frequent readings are costly under a CPU quota. Linux enforces the quota at each one, and so cuts the work into shorter slices.
+pub(super) fn thread_time() -> Duration {
     cpu_time(ClockId::ThreadCPUTime)
+}
+
+/// Runs long work, and also returns its processor time.
+pub(crate) fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let before = thread_time();
+    let result = work();
+    (result, thread_time().saturating_sub(before))
 }
 
 fn cpu_time(clock: ClockId) -> Duration {

@@ -162,6 +162,16 @@ impl LoadMeter {
         readings.threads.iter().map(|thread| thread.at(now).utilization).fold(readings.quota_used, f64::max)
     }
 
+    /// From 0 to 1: the part of their busy time in which the threads run. In the rest, they wait for a core or for the quota.
+    /// It approaches 0 while they have too little work to show that.
+    pub(crate) fn running_part(&self) -> f64 {
+        let readings = self.0.lock();
+        let running: f64 = readings.threads.iter().map(|thread| thread.cores).sum();
+        let busy: f64 = readings.threads.iter().map(|thread| thread.utilization).sum();
+
+        (running / busy.max(UTILIZATION_MIN)).min(1.0)
+    }
+
     /// From 0 to 1: the share of a core that the slowest thread gets while it has work. More work does not reduce it.
     pub(crate) fn thread_cores(&self) -> f64 {
         let readings = self.0.lock();

@@ -14,13 +14,22 @@ const WAIT_TARGET: Duration = Duration::from_secs(6);
 /// The further logins that may wait for each thread. They let a node begin after a quiet time.
 const WAITING_MIN: usize = 16;
 
+/// The wait of one login.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    /// Equal for the logins of one account.
+    pub(super) key: u64,
+    /// The login waits for a password hash.
+    pub(super) is_for_hash: bool,
+}
+
 /// The waiting logins, and the completed ones.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// The number of waiting logins for each key. The logins of one account have one key, so they cannot form a backlog.
     waiting: HashMap<u64, usize>,
     /// The number of those logins that wait for a password hash.
-    pub(super) awaiting_hashes: usize,
+    awaiting_hashes: usize,
     /// The completed logins. Each one decays with the time constant [`WAIT_TARGET`].
     completed: f64,
 }
@@ -43,12 +52,14 @@ impl Backlog {
         WAIT_TARGET.mul_f64(waiting as f64 / (always_allowed as f64 + self.completed))
     }
 
-    pub(super) fn begin_wait(&mut self, key: u64) {
-        *self.waiting.entry(key).or_default() += 1;
+    pub(super) fn begin_wait(&mut self, wait: Wait) {
+        self.awaiting_hashes += usize::from(wait.is_for_hash);
+        *self.waiting.entry(wait.key).or_default() += 1;
     }
 
-    pub(super) fn end_wait(&mut self, key: u64) {
-        if let Entry::Occupied(mut entry) = self.waiting.entry(key) {
+    pub(super) fn end_wait(&mut self, wait: Wait) {
+        self.awaiting_hashes -= usize::from(wait.is_for_hash);
+        if let Entry::Occupied(mut entry) = self.waiting.entry(wait.key) {
             *entry.get_mut() -= 1;
             if *entry.get() == 0 {
                 entry.remove();
@@ -70,6 +81,10 @@ impl Backlog {
 mod tests {
     use super::*;
 
+    fn wait(key: u64) -> Wait {
+        Wait { key, is_for_hash: false }
+    }
+
     #[test]
     fn the_limit_follows_the_rate_of_completed_logins() {
         for (per_second, limit) in [(0, 16), (100, 615)] {
@@ -80,11 +95,11 @@ mod tests {
             }
 
             for key in 0..limit {
-                backlog.begin_wait(key);
+                backlog.begin_wait(wait(key));
             }
             assert!(!backlog.is_too_long(1));
 
-            backlog.begin_wait(limit);
+            backlog.begin_wait(wait(limit));
             assert!(backlog.is_too_long(1));
         }
     }
@@ -94,12 +109,12 @@ mod tests {
         let mut backlog = Backlog::default();
 
         for _ in 0..1_000 {
-            backlog.begin_wait(7);
+            backlog.begin_wait(wait(7));
         }
         assert_eq!(backlog.len(), 1);
 
         for _ in 0..1_000 {
-            backlog.end_wait(7);
+            backlog.end_wait(wait(7));
         }
         assert_eq!(backlog.len(), 0);
     }

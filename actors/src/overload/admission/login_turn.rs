@@ -13,8 +13,8 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::{clock, hash64};
 
+use super::backlog::Wait;
 use super::{AdmissionQueue, Gate, Path, PeerClass, QueueEntry};
-use crate::overload::cpu_quota::thread_time;
 
 /// The time after a turn in which the node begins to read, and works on a TLS handshake.
 const TURN_TIME: Duration = Duration::from_secs(1);
@@ -23,6 +23,8 @@ const TURN_TIME: Duration = Duration::from_secs(1);
 const HANDSHAKE_STEPS: u32 = 8;
 /// The longest delay of a step that counts.
 const STEP_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The longest time that one step counts for. A pause of the process is no cost of a login.
+const STEP_TIME_MAX: Duration = Duration::from_millis(250);
 /// The input before a session that one turn covers. A login needs about half of it.
 pub(super) const TURN_BYTES: usize = 4 * 1024;
 /// A shorter read counts as this number of bytes.
@@ -47,10 +49,8 @@ pub struct LoginTurn {
     /// The processor time of the login.
     work: Duration,
     has_logged_in: bool,
-    /// Its key in the [backlog](super::backlog), while it waits for this server.
-    backlog_key: Option<u64>,
-    /// It waits there for a password hash.
-    awaits_hash: bool,
+    /// Set while it waits for this server in the [backlog](super::backlog).
+    wait: Option<Wait>,
 }
 
 impl LoginTurn {
@@ -67,26 +67,37 @@ impl LoginTurn {
             turns: 1,
             work: Duration::ZERO,
             has_logged_in: false,
-            backlog_key: None,
-            awaits_hash: false,
+            wait: None,
         }
     }
 
-    /// Counts processor time that a thread has spent on the login.
-    pub(crate) fn count_work(&mut self, work: Duration) {
+    /// Counts a step of the login that has occupied its thread for this time.
+    ///
+    /// The processor time is estimated from that, because [its clock](crate::overload::cpu_quota::thread_time) is too costly to read.
+    pub(crate) fn count_step(&mut self, elapsed: Duration) {
+        let mut state = self.queue.state.lock();
+        let work = elapsed.min(STEP_TIME_MAX).mul_f64(state.conditions.running_part);
+
         self.work += work;
-        self.queue.state.lock().budget.count_work(work);
+        state.budget.count_work(work);
+    }
+
+    /// Counts the processor time of a password hash. It counts only if the login succeeds, so guesses do not reduce the budget.
+    pub(crate) fn count_hash(&mut self, work: Duration) {
+        self.work += work;
     }
 
     /// The login waits for this server. `account` is set if the peer has proved to have it.
     ///
     /// A wait for a directory or another server must not count, because a tenant or a stranger could prolong it.
     pub(crate) fn begin_wait(&mut self, account: Option<&BareJid>) {
-        self.end_wait();
+        self.enter_backlog(Wait { key: self.key(account), is_for_hash: false });
+    }
 
-        let key = self.key(account);
-        self.queue.update(|state| state.backlog.begin_wait(key));
-        self.backlog_key = Some(key);
+    fn enter_backlog(&mut self, wait: Wait) {
+        self.end_wait();
+        self.queue.update(|state| state.backlog.begin_wait(wait));
+        self.wait = Some(wait);
     }
 
     /// A number that is equal for the logins of one account. Without an account, it is unique.
@@ -103,9 +114,7 @@ impl LoginTurn {
             return self.end_wait();
         }
 
-        self.begin_wait(None);
-        self.awaits_hash = true;
-        self.queue.state.lock().backlog.awaiting_hashes += 1;
+        self.enter_backlog(Wait { key: self.number, is_for_hash: true });
     }
 
     /// A password was wrong.
@@ -115,11 +124,8 @@ impl LoginTurn {
 
     /// The server has answered.
     pub(crate) fn end_wait(&mut self) {
-        if std::mem::take(&mut self.awaits_hash) {
-            self.queue.state.lock().backlog.awaiting_hashes -= 1;
-        }
-        if let Some(key) = self.backlog_key.take() {
-            self.queue.update(|state| state.backlog.end_wait(key));
+        if let Some(wait) = self.wait.take() {
+            self.queue.update(|state| state.backlog.end_wait(wait));
         }
     }
 
@@ -219,9 +225,9 @@ impl LoginTurn {
                 ready!(self.poll_next_turn(cx));
             }
 
-            let before = thread_time();
+            let before = clock::now();
             let polled = handshake.as_mut().poll(cx);
-            self.count_work(thread_time().saturating_sub(before).mul_f64(weight));
+            self.count_step(clock::now().saturating_sub(before).mul_f64(weight));
             polled
         })
         .await;

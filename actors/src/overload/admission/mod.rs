@@ -98,11 +98,13 @@ struct Conditions {
     threads: usize,
     /// The cores that those threads can use.
     cores: f64,
+    /// See [`LoadMeter::running_part`]. It is at least the share of each thread in the cores.
+    running_part: f64,
 }
 
 impl Conditions {
     const fn idle(threads: usize) -> Self {
-        Self { delay: Duration::ZERO, utilization: 0.0, threads, cores: threads as f64 }
+        Self { delay: Duration::ZERO, utilization: 0.0, threads, cores: threads as f64, running_part: 1.0 }
     }
 
     fn do_users_wait(self) -> bool {
@@ -281,11 +283,13 @@ impl AdmissionQueue {
     /// Reads the load of the node. Called periodically.
     pub(super) fn tick(&self) {
         let threads = self.state.lock().conditions.threads;
+        let cores = self.load.cores(threads);
         let conditions = Conditions {
             delay: self.load.cluster_delay(),
             utilization: self.load.utilization(),
             threads,
-            cores: self.load.cores(threads),
+            cores,
+            running_part: self.load.running_part().max(cores / threads as f64),
         };
 
         self.update(|state| {

@@ -138,7 +138,7 @@ impl Peers {
         self.logins += 1;
     }
 
-    /// A password was wrong.
+    /// A password was wrong, or an account has logged in too often.
     pub(super) fn count_failure(&mut self) {
         self.failures += 1;
     }

@@ -19,6 +19,9 @@ fn with_crowd<T: 'static>(percent: u32, test: impl AsyncFnOnce(FaultTargets, Rc<
         start(&scene, 0, script.slow, &mut rng).await;
         let crowd = Crowd::start(&scene, CLIENTS, false).await;
         (0..3).for_each(|place| scene.nodes.cpu(place).limit(percent));
+
+        // A node reads its CPU quota once a second.
+        sleep(Duration::from_secs(1)).await;
         test(scene, crowd).await
     })
 }
@@ -78,9 +81,8 @@ async fn chat(mut client: Connection, user: String, longest: Rc<Cell<Duration>>,
 
 #[test]
 fn online_users_and_logins_each_keep_a_share_of_the_time() {
-    with_crowd(4, async |scene, crowd| {
+    with_crowd(100, async |scene, crowd| {
         let (longest, count) = (Rc::default(), Rc::new(Cell::new(0)));
-        (0..3).for_each(|place| scene.nodes.cpu(place).limit(1_000));
         let mut online = Vec::new();
         for number in 0..200 {
             let user = format!("online{number}");
