@@ -5,11 +5,9 @@
 //! A resumption causes no such work, and does not wait for this rate.
 //!
 //! The rate grows while sessions wait for it and online users do not wait. Otherwise it shrinks to its initial value.
-//! A delay above the target also divides the rate at once. So very costly sessions get less than the initial rate.
+//! A long delay also divides the rate at once. So very costly sessions get less than the initial rate.
 
 use std::time::Duration;
-
-use muster_cluster::Load;
 
 use super::{Conditions, Rate};
 
@@ -18,15 +16,17 @@ const RATE_INITIAL: f64 = 16.0;
 /// The factor by which the rate shrinks in a second while online users wait.
 ///
 /// The delay shows the cost of a session only after several seconds. Larger steps in either direction make the rate oscillate.
-const DECREASE: f64 = 0.9;
+const DECREASE: f64 = 0.95;
 /// The same while no session waits. The next sessions may cost much more than the last ones did.
 const DECREASE_UNUSED: f64 = 0.7;
 /// The factor by which the rate grows in a second at a node without idle time.
-const INCREASE_MIN: f64 = 1.1;
+const INCREASE_MIN: f64 = 1.05;
 /// The same at an idle node.
 const INCREASE_MAX: f64 = 16.0;
+/// The delay that halves the rate at once. The divisor grows with the square of the delay, so a short delay changes little.
+const DELAY_HALVING: Duration = Duration::from_millis(500);
 /// The largest number by which a long delay divides the rate. So each core starts a session a second in any overload.
-const EXCESS_MAX: f64 = 16.0;
+const DIVISOR_MAX: f64 = 16.0;
 
 /// The controller.
 #[derive(Default)]
@@ -38,8 +38,8 @@ pub(super) struct SessionRate {
 impl SessionRate {
     /// The rate of new sessions. Those of one second can start at once.
     pub(super) fn rate(&self, conditions: Conditions) -> Rate {
-        let excess = conditions.delay.div_duration_f64(Load::DELAY_TARGET).clamp(1.0, EXCESS_MAX);
-        let per_second = self.per_second / excess;
+        let divisor = 1.0 + conditions.delay.div_duration_f64(DELAY_HALVING).powi(2);
+        let per_second = self.per_second / divisor.min(DIVISOR_MAX);
         Rate { per_second, burst: per_second }
     }
 
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn the_rate_grows_faster_with_more_idle_time() {
-        for (utilization, expected) in [(0.0, 4_096.0), (0.5, 64.0), (1.0, 19.0)] {
+        for (utilization, expected) in [(0.0, 4_096.0), (0.5, 64.0), (1.0, 18.0)] {
             let conditions = Conditions { utilization, ..Conditions::idle(1) };
             assert_eq!(after(&mut SessionRate { per_second: RATE_INITIAL }, 2, conditions, true), expected);
         }
@@ -89,12 +89,12 @@ mod tests {
 
     #[test]
     fn a_long_delay_reduces_the_rate_at_once_and_below_its_initial_value() {
-        let busy = Conditions { delay: 8 * Load::DELAY_TARGET, ..Conditions::idle(1) };
+        let busy = Conditions { delay: 2 * DELAY_HALVING, ..Conditions::idle(1) };
         let mut rate = SessionRate { per_second: 800.0 };
 
-        assert_eq!(after(&mut rate, 0, busy, true), 100.0);
-        assert_eq!(after(&mut rate, 1, busy, true), 90.0);
-        assert_eq!(after(&mut rate, 60, busy, true), 2.0);
+        assert_eq!(after(&mut rate, 0, busy, true), 160.0);
+        assert_eq!(after(&mut rate, 1, busy, true), 152.0);
+        assert_eq!(after(&mut rate, 90, busy, true), 3.0);
 
         let overloaded = Conditions { delay: Duration::from_secs(60), ..busy };
         assert_eq!(after(&mut rate, 60, overloaded, true), 1.0);
