@@ -260,8 +260,8 @@ fn item(room: &PublicRoom) -> Element {
 #[cfg(test)]
 mod tests {
 
-    use muster_proto::room::ROOMS;
-    use muster_proto::store::Write;
+    use muster_proto::room::{ROOM_OCCUPANTS, ROOMS};
+    use muster_proto::store::{Query, Write};
 
     use super::*;
     use crate::testing::World;
@@ -386,5 +386,38 @@ mod tests {
         world.lose(std::sync::Arc::new(|address| address.as_str().starts_with("b@")));
         world.wait(3_600);
         assert_eq!(largest(&mut world, 1), ["a:2", "d:2", "e:2"], "the number of a lost room expires");
+    }
+
+    #[test]
+    fn a_user_who_returns_at_once_causes_no_write() {
+        let mut world = crate::testing::new_world();
+        let join = |nick: &str| {
+            format!("<presence to='a@conference.capulet.lit/{nick}'><x xmlns='{}'/></presence>", ns::MUC)
+        };
+        let owner = world.enter("juliet@capulet.lit/r");
+        world.says(owner, &join("juliet"));
+        world.says(owner, &format!(
+            "<iq to='a@conference.capulet.lit' type='set' id='c'><query xmlns='{}'><x xmlns='jabber:x:data' type='submit'/></query></iq>",
+            ns::MUC_OWNER
+        ));
+        let mut romeo = world.enter("romeo@capulet.lit/r");
+        world.says(romeo, &join("romeo"));
+        // Each write stores another expiry.
+        let query = Query::Map(ROOM_OCCUPANTS.key("conference.capulet.lit"));
+        let stored = |world: &World| world.store.query(&query).unwrap();
+        let before = stored(&world);
+
+        for _ in 0..3 {
+            world.wait(3);
+            world.closes(romeo);
+            romeo = world.enter("romeo@capulet.lit/r");
+            world.says(romeo, &join("romeo"));
+        }
+        world.wait(60);
+        assert_eq!(stored(&world), before);
+
+        world.closes(romeo);
+        world.wait(5);
+        assert_eq!(largest(&mut world, 0), ["a:1"]);
     }
 }

@@ -1,4 +1,6 @@
 //! Each open public room writes its number of occupants to the store, where a search on any node finds it.
+//!
+//! A room writes only a number that has changed. A lower number waits briefly, because a client that logs in again leaves and returns.
 
 use std::time::Duration;
 
@@ -12,16 +14,22 @@ use serde::{Deserialize, Serialize};
 
 /// The rate limit for the writes of one room. Further changes are written together after [`DELAY_MS`].
 const WRITES: Rate = Rate { tokens: 12, period: Duration::from_secs(60) };
+/// The wait of a lower number, and of a number that exceeds the rate limit.
 const DELAY_MS: u64 = 5_000;
 /// A stored number expires after this time, because a room can be lost with its nodes. A room writes it again after half of the
 /// time.
 const VALID_MS: u64 = 3_600_000;
 
-/// The rate limit and the time of the next write of a room.
+/// The last write of a room, and the time of the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
     writes: TokenBucket,
-    next: Option<ClusterTime>,
+    /// The number in the store. Zero: the store has none.
+    stored: usize,
+    /// The time at which the room writes that number again, so that it does not expire.
+    refresh_at: Option<ClusterTime>,
+    /// The time at which the room writes a changed number.
+    delayed_until: Option<ClusterTime>,
 }
 
 impl State for Schedule {
@@ -34,7 +42,7 @@ impl State for Schedule {
     }
 
     fn next_timer(&self) -> Option<ClusterTime> {
-        self.next
+        self.delayed_until.or(self.refresh_at)
     }
 }
 
@@ -48,29 +56,39 @@ pub(super) fn register(hooks: &mut Hooks) {
 
 fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let old = room.features.get::<Schedule>().copied().unwrap_or_default();
-    let now = step.now;
-    let waiting = old.next.filter(|next| *next > now);
     let is_shown = room.is_open_to_all() && !matches!(event, RoomEvent::Destroying);
     let occupants = if is_shown { room.occupant_count() } else { 0 };
-    if matches!(event, RoomEvent::Timer) && waiting == old.next || occupants == 0 && old.next.is_none() {
+    let service = room.address.domain().as_str();
+
+    if occupants == 0 {
+        if old.next_timer().is_some() {
+            step.persist(vec![ROOM_OCCUPANTS.remove(service, &room.address)]);
+            // A room that became persistent has stored the schedule with its other state.
+            room.persist_state::<Schedule>(&Schedule::default(), step);
+        }
         return;
     }
-    let service = room.address.domain().as_str();
-    if occupants == 0 {
-        step.persist(vec![ROOM_OCCUPANTS.remove(service, &room.address)]);
-        // A room that became persistent has stored the schedule with its other state.
-        return room.persist_state::<Schedule>(&Schedule::default(), step);
-    }
-    let after = |millis| now.after_millis(millis);
-    let mut new = old;
+
+    let now = step.now;
+    let is_due = |time: Option<ClusterTime>| time.is_some_and(|time| time <= now);
+    let needs_write = occupants != old.stored || is_due(old.refresh_at);
+    let has_grown = occupants > old.stored && !matches!(event, RoomEvent::Timer);
     // Users must not wait for an unavailable store when they enter.
-    if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, now.since_origin()) {
+    let may_write = step.queue == QueueState::Normal && (has_grown || is_due(old.next_timer()));
+
+    let mut new = old;
+    if !needs_write {
+        new.delayed_until = None;
+    } else if may_write && new.writes.take(1, &WRITES, now.since_origin()) {
         let count = Occupants { occupants, until: Timestamp(step.date.0 + VALID_MS) };
         step.persist(vec![ROOM_OCCUPANTS.set(service, &room.address, &count)]);
-        new.next = Some(after(VALID_MS / 2));
-    } else {
-        new.next = waiting.into_iter().chain([after(DELAY_MS)]).min();
+        new.stored = occupants;
+        new.refresh_at = Some(now.after_millis(VALID_MS / 2));
+        new.delayed_until = None;
+    } else if old.delayed_until.is_none_or(|time| time <= now) {
+        new.delayed_until = Some(now.after_millis(DELAY_MS));
     }
+
     if new != old {
         room.change_state::<Schedule>(&new, step);
     }
