@@ -3,6 +3,7 @@
 //! An idle connection holds no read buffer and no timer: the registry checks all connections in turn.
 
 mod ack_coalescing;
+mod ack_requests;
 pub(crate) mod admission;
 mod backlog;
 mod bearer;
@@ -64,11 +65,6 @@ use unacked_events::UnackedEvents;
 
 /// The number of consecutive reads before the actor yields to other tasks.
 const READS_MAX: usize = 8;
-/// How long after a stanza a managed client is asked for an acknowledgement. Unacknowledged stanzas are sent again if
-/// the client leaves.
-const ACK_REQUEST_DELAY: Duration = Duration::from_secs(1);
-/// The same for a component. It serves many users, and another connection of it repeats the work that was not confirmed.
-const COMPONENT_ACK_REQUEST_DELAY: Duration = Duration::from_millis(100);
 /// How long a closed stream may take to write its remaining output.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the answer to a client's first header over TLS is delayed.
@@ -119,10 +115,7 @@ pub struct Socket {
     written: Option<Box<written_keys::WrittenKeys>>,
     /// A gap in the messages of the session was noticed, and a repetition was requested.
     is_resend_requested: bool,
-    /// A timer runs that asks the client for an acknowledgement.
-    is_ack_timer_set: bool,
-    /// That timer has asked, and no stanza has followed. So the answer is not urgent.
-    is_quiet: bool,
+    ack_requests: ack_requests::AckRequests,
     /// The peer has sent data since the last idle check.
     has_received: bool,
     /// A planned close has begun, or waits for the login.
@@ -194,8 +187,7 @@ impl Socket {
             unacked: UnackedEvents::default(),
             written: None,
             is_resend_requested: false,
-            is_ack_timer_set: false,
-            is_quiet: false,
+            ack_requests: ack_requests::AckRequests::default(),
             has_received: false,
             is_close_planned: false,
             gate: ReadGate::default(),

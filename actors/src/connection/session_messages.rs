@@ -8,14 +8,13 @@ use jid::FullJid;
 use muster_proto::machine::{Resumption, SessionId, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
-use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
+use muster_proto::stream::{Input, Profile, StreamError, WriteOutcome};
 
+use super::Socket;
 use super::unacked_events::SessionEvent;
-use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
 use crate::delivery::input::is_response;
 use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::overload::read_gate::WaitReason;
-use crate::runtime::mailbox::later;
 
 impl Socket {
     pub(super) fn sid(&self) -> Option<SessionId> {
@@ -63,17 +62,7 @@ impl Socket {
             WriteOutcome::OutOfOrder if std::mem::replace(&mut self.is_resend_requested, true) => return,
             WriteOutcome::OutOfOrder => return self.reattach(),
         }
-        self.is_quiet = false;
-        if self.stream.needs_ack_request() && !std::mem::replace(&mut self.is_ack_timer_set, true) {
-            let is_component = self.listener.profile == Profile::Component;
-            let after = if is_component { COMPONENT_ACK_REQUEST_DELAY } else { ACK_REQUEST_DELAY };
-            later(ctx, after, |socket, ctx| {
-                socket.is_ack_timer_set = false;
-                socket.is_quiet = socket.stream.needs_ack_request();
-                socket.feed(Input::Timeout(Timeout::Ack), ctx);
-                socket.wake();
-            });
-        }
+        self.request_ack_for(stanza, ctx);
     }
 
     pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {

@@ -21,6 +21,7 @@ use muster_proto::stanza::{IqType, Kind, Stanza};
 use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::Socket;
+use super::ack_requests::AckRequests;
 use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
@@ -199,7 +200,7 @@ impl Socket {
     pub(super) fn send_event(&mut self, event: SessionEvent) {
         if self.is_complete_ack(&event) && !self.context.membership.is_alone() {
             self.read_rate.element(clock::now());
-            return self.send_ack(self.stream.last_written(), self.is_quiet);
+            return self.send_ack(self.stream.last_written(), self.ack_requests.contains(AckRequests::QUIET));
         }
         let (Some(sid), Some(account)) = (self.sid(), self.stream.account()) else { return };
         // The event can cause a replicated step, which would carry the stanzas that the client has acknowledged.

@@ -1,5 +1,6 @@
 //! Scripted clients on a simulated cluster. These tests need slow links, or a fault at an exact moment.
 
+mod ack_requests;
 mod acknowledgements;
 mod added_kind;
 mod closing;

@@ -77,7 +77,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: SessionId, alert: Alert, is_queued: 
     let number = match &client.managed {
         Some(managed) => {
             if alert.is_call() {
-                // The connection requests an acknowledgement at once, and not after its usual second.
+                // The connection requests an acknowledgement at once, also if it has just requested one.
                 cx.step.socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
             }
             Some(managed.sent.wrapping_add(is_queued.into()))

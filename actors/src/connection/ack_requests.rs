@@ -1,0 +1,110 @@
+//! Decides when a socket asks its peer for an acknowledgement (XEP-0198 §4). The stream itself asks after every eighth stanza.
+//!
+//! A request that leaves alone costs a system call, and can wake the radio of a phone. So a client is asked at these times:
+//!
+//! | stanza | request |
+//! |---|---|
+//! | the first message or IQ after a pause | in the same write |
+//! | further ones | within a second, because a push notification follows if the client does not answer |
+//! | presence, a chat state or a notification | with a later request, or after 30 seconds |
+
+use std::time::Duration;
+
+use actix::Context;
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
+use muster_proto::stream::{Input, Profile, Timeout};
+
+use super::Socket;
+use crate::runtime::mailbox::later;
+
+/// The longest time between a stanza and its request. Unacknowledged stanzas are sent again if the peer leaves.
+const DELAY: Duration = Duration::from_secs(1);
+/// The same for a component. It serves many users, and another connection of it repeats the work that was not confirmed.
+const COMPONENT_DELAY: Duration = Duration::from_millis(100);
+/// The same for a [transient](is_transient) stanza. Its acknowledgement only frees memory.
+const TRANSIENT_DELAY: Duration = Duration::from_secs(30);
+
+bitflags::bitflags! {
+    /// The state of one socket. It takes one byte, because the size of a socket is limited.
+    #[derive(Default)]
+    pub(super) struct AckRequests: u8 {
+        /// The timer of [`DELAY`] runs.
+        const TIMER = 1;
+        /// The timer of [`TRANSIENT_DELAY`] runs.
+        const TRANSIENT_TIMER = 1 << 1;
+        /// A stanza waits for the timer of [`DELAY`].
+        const DUE = 1 << 2;
+        /// The peer was asked, and no stanza has followed. So the answer is not urgent.
+        const QUIET = 1 << 3;
+    }
+}
+
+/// Whether a stanza for a client causes no push notification, and is discarded if its session ends.
+fn is_transient(stanza: &Stanza) -> bool {
+    match stanza.kind {
+        Kind::Presence(_) => true,
+        Kind::Message(MessageType::Headline) => !stanza.facts.contains(Facts::BODY),
+        Kind::Message(_) => stanza.facts.only_chat_state(),
+        Kind::Iq(_) => false,
+    }
+}
+
+impl Socket {
+    /// A numbered stanza was written. Makes sure that a request follows.
+    pub(super) fn request_ack_for(&mut self, stanza: &Stanza, ctx: &mut Context<Self>) {
+        self.ack_requests.remove(AckRequests::QUIET);
+        if !self.stream.needs_ack_request() {
+            self.ack_requests.remove(AckRequests::DUE);
+            return;
+        }
+
+        let is_client = self.stream.is_client();
+        if is_client && is_transient(stanza) {
+            return self.start_transient_timer(ctx);
+        }
+
+        // Other servers and components get steady traffic, so one request for many stanzas is cheaper.
+        if is_client && !self.ack_requests.contains(AckRequests::TIMER) {
+            self.request_ack(ctx);
+        } else {
+            self.ack_requests.insert(AckRequests::DUE);
+        }
+        self.start_ack_timer(ctx);
+    }
+
+    fn start_ack_timer(&mut self, ctx: &mut Context<Self>) {
+        if self.ack_requests.contains(AckRequests::TIMER) {
+            return;
+        }
+        self.ack_requests.insert(AckRequests::TIMER);
+
+        let delay = if self.listener.profile == Profile::Component { COMPONENT_DELAY } else { DELAY };
+        later(ctx, delay, |socket, ctx| {
+            socket.ack_requests.remove(AckRequests::TIMER);
+            if socket.ack_requests.contains(AckRequests::DUE) {
+                socket.request_ack(ctx);
+                socket.wake();
+            }
+        });
+    }
+
+    fn start_transient_timer(&mut self, ctx: &mut Context<Self>) {
+        if self.ack_requests.contains(AckRequests::TRANSIENT_TIMER) {
+            return;
+        }
+        self.ack_requests.insert(AckRequests::TRANSIENT_TIMER);
+
+        later(ctx, TRANSIENT_DELAY, |socket, ctx| {
+            socket.ack_requests.remove(AckRequests::TRANSIENT_TIMER);
+            socket.request_ack(ctx);
+            socket.wake();
+        });
+    }
+
+    /// Writes a request, if a stanza was written since the last one.
+    fn request_ack(&mut self, ctx: &mut Context<Self>) {
+        self.ack_requests.remove(AckRequests::DUE);
+        self.ack_requests.set(AckRequests::QUIET, self.stream.needs_ack_request());
+        self.feed(Input::Timeout(Timeout::Ack), ctx);
+    }
+}
