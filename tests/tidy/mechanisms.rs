@@ -136,7 +136,7 @@ const SPAWNS: &[(&str, usize)] = &[
     // Each of the others ends with one request, timer or connection.
     ("actors/sites/", 9),
     ("actors/src/", 19),
-    ("actors/storage/", 2),
+    ("actors/storage/", 3),
     ("node/import/", 1),
     ("node/admin/src/", 2),
     ("node/http/src/", 1),

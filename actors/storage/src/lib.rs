@@ -54,7 +54,7 @@ pub use postgres::{Standbys, standbys};
 pub use remote::RemoteStore;
 pub use remote::access_log::{AccessChange, AccessLog};
 pub use remote::recent_writes::muster_storage_missing_writes_total;
-pub use replication::{AsynchronousStandbys, asynchronous_standbys};
+pub use replication::{AsynchronousStandby, asynchronous_standbys};
 pub use retrying::RetryingStorage;
 pub use scan::{Position, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;
@@ -163,8 +163,10 @@ pub trait Backend: Storage {
 /// The time in which messages for archives are collected, so that they share one transaction.
 #[derive(Clone, Debug)]
 pub struct CommitDelay {
-    /// The longest wait of a message.
+    /// The longest wait of a message at a quiet node.
     pub time: Duration,
+    /// The same while many accounts or rooms have messages.
+    pub time_under_load: Duration,
     /// The runtime of the store's thread. Writes that one of its tasks sends without a pause form one group.
     pub runtime: tokio::runtime::Handle,
 }

@@ -1,7 +1,6 @@
 //! Citus distributes the tables by slot. It also places, moves and splits their shards.
 //!
-//! A group of requests takes one call for each Citus worker. Writes go directly to the workers, if the node can connect to them.
-//! The coordinator delegates all other calls, so a query never reaches a replaced worker or the old copy of a shard.
+//! A group of requests takes one call for each Citus worker. The calls go [directly](super::direct) to the workers.
 //! The function names the tables of the shards, because Citus would plan most statements again for each execution.
 //! The function first checks that its worker still has these shards. After a refusal, a new session reads the placement again.
 
@@ -13,6 +12,7 @@ use tokio_postgres::{Client, Error};
 
 use super::super::slots::SLOTS;
 use super::connection::Connection;
+use super::direct::WorkerConnections;
 use super::server::Server;
 use super::session::{STARTED, run};
 use super::{errors, schema};
@@ -34,6 +34,8 @@ const SHARDS: &str = "SELECT shard.shardid, groupid,
 
 /// Takes the lock that Citus takes for a write. A move of a shard waits for it. 5 is `ShareLock`.
 /// At a higher isolation level, [`CHECK`] would not see a move that ends during the wait.
+///
+/// A query needs the lock too. The old worker can commit a move later than the new one, which then already takes writes.
 pub(super) const LOCK: &str = "PERFORM lock_shard_metadata(5, _shards);
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'set default_transaction_isolation to read committed';
@@ -121,25 +123,13 @@ impl Placement {
         slots.into_values().collect()
     }
 
-    /// Connects to each worker. The keys are group ids.
+    /// Connects to the database with this name on each worker.
     ///
     /// # Errors
-    /// A worker refuses the node or does not answer in time, or its address leads to another server from here.
-    pub(super) async fn connect(
-        &self,
-        server: &Server,
-        coordinator: &Client,
-    ) -> Result<BTreeMap<i32, Connection>, String> {
-        // A pooler can give the database another name.
-        let rows = run(coordinator, "SELECT current_database()::TEXT", &[])
-            .await
-            .map_err(|error| errors::text(&error))?;
-        let (database, mut attempts) = (rows[0].get::<_, String>(0), Vec::new());
-        for slot in self.sample_slots() {
-            attempts.push(self.shard(slot).connect(server, &database));
-        }
-        let clients = tokio::time::timeout(server.timeout() / 4, try_join_all(attempts)).await;
-        Ok(clients.map_err(|_| "a worker has not answered in time")??.into_iter().collect())
+    /// A worker refuses the node, or its address leads to another server from here.
+    pub(super) async fn connect(&self, server: &Server, database: &str) -> Result<WorkerConnections, String> {
+        let attempts = self.sample_slots().into_iter().map(|slot| self.shard(slot).connect(server, database));
+        Ok(try_join_all(attempts).await?.into_iter().collect())
     }
 
     /// A number that changes when another server has any of the shards.

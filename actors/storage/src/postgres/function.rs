@@ -3,7 +3,6 @@
 //! A list of any length takes one statement and one round trip. PostgreSQL caches the plans within a function, so a
 //! connection has no prepared statements or settings, and works behind any pooler.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -16,7 +15,7 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::{compression, slots};
 use super::citus::{self, Placement};
-use super::connection::Connection;
+use super::direct::WorkerConnections;
 use super::schema;
 use super::session::{STARTED, Value, run, signed};
 
@@ -126,7 +125,11 @@ impl Source {
         let body = match placement {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
-                let lock = if self.returns.ends_with("STABLE") { "" } else { citus::LOCK };
+                // A stable function has one snapshot. Its check shows that the snapshot has the shards, and not that they are still here.
+                let lock = match self.returns.ends_with("STABLE") {
+                    true => format!("PERFORM {}(_shards);", lock_function().name),
+                    false => citus::LOCK.to_owned(),
+                };
                 let body = self.body.replace("$statement", &placement.on_shard(&cases));
                 format!("{lock} {} {body}", citus::CHECK)
             }
@@ -137,6 +140,42 @@ impl Source {
             END IF; {body}; END"
         )
     }
+}
+
+/// The name and the definition of a function.
+struct Definition {
+    name: String,
+    text: String,
+}
+
+impl Definition {
+    /// The name gets a hash of the text, so each version of Muster uses its own function.
+    fn new(prefix: &str, text: String) -> Self {
+        Self { name: format!("{prefix}_{:016x}", hash64(text.as_bytes())), text }
+    }
+
+    /// Creates the function unless it exists. With Citus, `distribution` has the further arguments of `create_distributed_function`.
+    async fn create(&self, client: &Client, distribution: Option<&str>) -> Result<(), Error> {
+        let Self { name, text } = self;
+        if run(client, "SELECT to_regproc($1) IS NOT NULL", &[Value::Text(name)]).await?[0].get(0) {
+            return Ok(());
+        }
+
+        let mut create = format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK);
+        if let Some(more) = distribution {
+            let _ = write!(create, "; SELECT create_distributed_function('{name}'::regproc::oid{more})");
+        }
+        client.batch_execute(&create).await
+    }
+}
+
+/// A function that locks shards of Citus, and then checks in a new snapshot that they are on this worker.
+fn lock_function() -> Definition {
+    let body = format!("BEGIN {} {} END", citus::LOCK, citus::CHECK);
+    Definition::new(
+        "muster_lock",
+        format!("(_shards BIGINT[]) RETURNS VOID LANGUAGE plpgsql {SETTINGS} AS $${body}$$"),
+    )
 }
 
 /// Code in which a condition chooses between two replacements of a placeholder.
@@ -152,12 +191,10 @@ pub(super) struct Function {
     started: i64,
     placement: Option<Arc<Placement>>,
     parameters: Vec<&'static Parameter>,
-    /// Connections to workers of Citus, by group id. The coordinator delegates the calls for all others.
-    pub(super) workers: BTreeMap<i32, Connection>,
 }
 
 impl Function {
-    /// Creates the function unless it exists. Its name has a hash of its text, so each version of Muster uses its own.
+    /// Creates the function unless it exists.
     /// Its calls succeed only on the server with this start time, or on the workers of the placement.
     pub(super) async fn create(
         client: &Client,
@@ -174,32 +211,33 @@ impl Function {
         let text = format!(
             "(_started BIGINT, {routing}{declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$"
         );
-        let name = format!("{}_{:016x}", source.name, hash64(text.as_bytes()));
-        if run(client, "SELECT to_regproc($1) IS NULL", &[Value::Text(&name)]).await?[0].get(0) {
-            let mut create = format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK);
-            if placement.is_some() {
-                let _ = write!(
-                    create,
-                    "; SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')"
-                );
-            }
-            client.batch_execute(&create).await?;
+
+        let definition = Definition::new(source.name, text);
+        if placement.is_some() {
+            lock_function().create(client, Some("")).await?;
         }
+        definition.create(client, placement.is_some().then_some(", '_route', 'slots'")).await?;
+
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
         Ok(Self {
-            name,
+            name: definition.name,
             placeholders: placeholders.join(", "),
             started,
             placement,
             parameters,
-            workers: BTreeMap::new(),
         })
     }
 
     /// Executes the calls in their order, in one transaction. Returns after its commit.
     ///
     /// With Citus, each worker has a transaction, and the order holds within a shard. Joined calls must have one shard.
-    pub(super) async fn execute(&self, client: &Client, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
+    /// The coordinator `client` delegates the calls for workers that `workers` lacks.
+    pub(super) async fn execute(
+        &self,
+        client: &Client,
+        workers: &WorkerConnections,
+        calls: &[Call<'_>],
+    ) -> Result<Vec<Row>, Error> {
         if calls.is_empty() {
             return Ok(Vec::new());
         }
@@ -216,7 +254,7 @@ impl Function {
             let (slot, mut shards) = (calls[0].slot, Vec::from_iter(calls.iter().map(|call| call.shard)));
             shards.dedup();
             let first = format!("{}, {slot}, ARRAY{shards:?}::BIGINT[]", placement.shard(slot).started);
-            match self.workers.get(&placement.shard(slot).worker) {
+            match workers.get(&placement.shard(slot).worker) {
                 Some(client) => direct.push(self.select(client, first, calls)),
                 None => rows.extend(self.select(client, first, calls).await?),
             }

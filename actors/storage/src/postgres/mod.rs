@@ -5,6 +5,7 @@
 
 mod citus;
 mod connection;
+mod direct;
 mod errors;
 mod function;
 mod late;
@@ -27,7 +28,6 @@ mod writes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Backend;
 use super::config::Config;
 use super::remote::recent_writes::RecentWrites;
 use super::remote::worker::Workers;
@@ -42,8 +42,8 @@ use worker::StoreWorker;
 
 /// The time in which a node collects messages for one transaction.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
-/// With Citus, a group takes one transaction on each worker. So a node collects messages for so many commit delays.
-const CITUS_DELAY_FACTOR: u32 = 3;
+/// The same under load. With the commit, it stays below the delay from which users count as waiting.
+const COMMIT_DELAY_UNDER_LOAD: Duration = Duration::from_millis(60);
 
 /// Connects, creates or updates the schema, and starts the threads.
 ///
@@ -66,8 +66,7 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     };
     let of_slot = |slot: Slot, workers: usize| slot.index() % workers;
     let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
-    let factor = if store.is_sharded() { CITUS_DELAY_FACTOR } else { 1 };
-    Ok(store.with_commit_delay(factor * COMMIT_DELAY))
+    Ok(store.with_commit_delay(COMMIT_DELAY, COMMIT_DELAY_UNDER_LOAD))
 }
 
 /// Reads the clock of the primary.

@@ -9,7 +9,9 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::citus::Placement;
 use super::connection::Connection;
+use super::direct::{Detour, WorkerConnections};
 use super::function::Function;
+use super::server::Server;
 use super::{queries, writes};
 
 /// The start time of the server in microseconds. It identifies the server behind a pooler, where a failover ends no connection.
@@ -24,6 +26,9 @@ pub(super) struct PostgresSession {
     pub(super) identity: i64,
     /// `None`: the tables are not distributed.
     pub(super) placement: Option<Arc<Placement>>,
+    /// Empty without Citus, and during a detour.
+    pub(super) workers: WorkerConnections,
+    detour: Option<Detour>,
     /// The view that this connection has read last.
     pub(super) view: parking_lot::Mutex<Vec<u8>>,
     pub(super) read: Function,
@@ -38,7 +43,36 @@ impl PostgresSession {
         let identity = started ^ placement.as_deref().map_or(0, Placement::identity);
         let read = Function::create(&client, &queries::SOURCE, started, placement.clone()).await?;
         let write = Function::create(&client, &writes::SOURCE, started, placement.clone()).await?;
-        Ok(Self { client, started, identity, placement, view: parking_lot::Mutex::default(), read, write })
+
+        Ok(Self {
+            client,
+            started,
+            identity,
+            placement,
+            workers: WorkerConnections::new(),
+            detour: None,
+            view: parking_lot::Mutex::default(),
+            read,
+            write,
+        })
+    }
+
+    /// With Citus, begins to connect to the workers.
+    pub(super) async fn connect_to_workers(&mut self, server: &Arc<Server>) -> Result<(), Error> {
+        let Some(placement) = self.placement.clone() else { return Ok(()) };
+
+        // A pooler can give the database another name.
+        let database = run(&self.client, "SELECT current_database()::TEXT", &[]).await?[0].try_get(0)?;
+        self.detour = Some(Detour::begin(server.clone(), placement, database));
+        Ok(())
+    }
+
+    /// Uses the connections to the workers from now on, if they are open.
+    pub(super) fn end_detour(&mut self) {
+        if let Some(workers) = self.detour.as_mut().and_then(Detour::try_end) {
+            self.workers = workers;
+            self.detour = None;
+        }
     }
 }
 

@@ -51,6 +51,10 @@ impl Worker for StoreWorker {
     }
 
     async fn connect(&mut self) -> Result<(), String> {
+        if let Some(session) = &mut self.session {
+            session.end_detour();
+        }
+
         if let Some(session) =
             self.session.as_ref().filter(|it| !it.client.is_closed() && self.is_current(it))
             && self.has_same_workers(session).await
@@ -156,12 +160,7 @@ impl StoreWorker {
         let name = client.name.clone();
         let prepare = async {
             let mut session = PostgresSession::new(client).await.map_err(|error| errors::text(&error))?;
-            if let Some(placement) = &session.placement {
-                match placement.connect(&self.server, &session.client).await {
-                    Ok(workers) => session.write.workers = workers,
-                    Err(reason) => tracing::info!(%reason, "writes pass the coordinator of Citus"),
-                }
-            }
+            session.connect_to_workers(&self.server).await.map_err(|error| errors::text(&error))?;
             *self.server.identity.write() = session.identity;
             self.recent.replay(&mut session, Instant::now()).await.map(|()| session)
         };

@@ -126,13 +126,13 @@ pub(super) async fn write(
         None => calls(batches),
         Some(placement) => calls_by_shard(placement, batches),
     };
-    let rows = match session.write.execute(&session.client, &calls).await {
+    let rows = match session.write.execute(&session.client, &session.workers, &calls).await {
         // No partition exists for an id, for example for that of an imported message.
         Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
             let appended = calls.iter().filter(|call| call.statement == Sql::Archive as usize);
             let ids: Vec<_> = appended.map(|call| call.id).collect();
             partitions::create(session, &ids).await?;
-            session.write.execute(&session.client, &calls).await?
+            session.write.execute(&session.client, &session.workers, &calls).await?
         }
         rows => rows?,
     };

@@ -68,7 +68,9 @@ pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String>
 }
 
 /// See [`crate::asynchronous_standbys`]. A Redis Cluster cannot wait for its replicas.
-pub(super) async fn asynchronous_standbys(config: &Config) -> Result<crate::AsynchronousStandbys, String> {
+pub(super) async fn asynchronous_standbys(
+    config: &Config,
+) -> Result<Vec<crate::AsynchronousStandby>, String> {
     let mut server = Server::new(config).map_err(|error| error.to_string())?;
     server.start().await.map_err(|error| error.to_string())?;
     let reading = async {
@@ -88,5 +90,7 @@ pub(super) async fn asynchronous_standbys(config: &Config) -> Result<crate::Asyn
         Ok::<_, ::redis::RedisError>(names)
     };
     let names = reading.await.map_err(|error| error.to_string())?;
-    Ok(crate::AsynchronousStandbys { names, is_avoidable: !server.is_cluster() && config.replicas_min == 0 })
+
+    let is_avoidable = !server.is_cluster() && config.replicas_min == 0;
+    Ok(names.into_iter().map(|name| crate::AsynchronousStandby { name, is_avoidable }).collect())
 }

@@ -105,9 +105,9 @@ pub(super) enum RequestBody {
 }
 
 impl RemoteStore {
-    /// Sets the time for [`Backend::commit_delay`].
-    pub(super) fn with_commit_delay(mut self, time: Duration) -> Self {
-        self.commit_delay = Some(CommitDelay { time, runtime: self.runtime.clone() });
+    /// Sets the times for [`Backend::commit_delay`].
+    pub(super) fn with_commit_delay(mut self, time: Duration, time_under_load: Duration) -> Self {
+        self.commit_delay = Some(CommitDelay { time, time_under_load, runtime: self.runtime.clone() });
         self
     }
 

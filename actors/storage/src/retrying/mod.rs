@@ -213,14 +213,16 @@ impl Shared {
                 SentRequest::Query(pending, answer) => {
                     pending.forward(answer, |reply, answer| answer.send(reply))
                 }
-                SentRequest::Delayed => self.start_delay(),
+                SentRequest::Delayed { is_under_load } => self.start_delay(is_under_load),
             }
         }
     }
 
-    fn start_delay(self: &Arc<Self>) {
+    fn start_delay(self: &Arc<Self>, is_under_load: bool) {
         let Some(delay) = self.store.commit_delay() else { return };
-        let (shared, time) = (Arc::downgrade(self), delay.time);
+        let time = if is_under_load { delay.time_under_load } else { delay.time };
+        let shared = Arc::downgrade(self);
+
         delay.runtime.spawn(muster_cluster::critical::task("store-delay", async move {
             tokio::time::sleep(time).await;
             if let Some(shared) = shared.upgrade() {

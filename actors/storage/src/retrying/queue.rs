@@ -102,7 +102,9 @@ pub(super) enum SentRequest {
     Write(u64, Pending<()>),
     Query(Pending<Reply>, AnswerSender<Reply>),
     /// A write has begun the commit delay. The caller calls [`Queue::end_delay`] after that time.
-    Delayed,
+    Delayed {
+        is_under_load: bool,
+    },
 }
 
 /// Requests that have timed out.
@@ -244,8 +246,12 @@ impl Queue {
             match &entry.body {
                 RequestBody::Query(..) => sent.extend(self.send_query(id, store)),
                 RequestBody::Write { .. } if self.can_wait(id, entry.slots[0]) => {
-                    let is_first = self.delay.as_mut().is_some_and(|delay| delay.add(entry.slots[0], id));
-                    sent.extend(is_first.then_some(SentRequest::Delayed));
+                    let now = Instant::now();
+                    if let Some(delay) = &mut self.delay
+                        && delay.add(entry.slots[0], id, now)
+                    {
+                        sent.push(SentRequest::Delayed { is_under_load: delay.is_under_load(now) });
+                    }
                 }
                 RequestBody::Write { .. } => {
                     self.combine(id);

@@ -318,7 +318,8 @@ fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
 
 /// A store with this commit delay. It needs a running runtime.
 fn delaying(time: Duration) -> (Arc<FaultyStore>, RetryingStorage) {
-    let commit_delay = Some(CommitDelay { time, runtime: tokio::runtime::Handle::current() });
+    let commit_delay =
+        Some(CommitDelay { time, time_under_load: LONG, runtime: tokio::runtime::Handle::current() });
     let store = Arc::new(FaultyStore { commit_delay, ..FaultyStore::default() });
     (store.clone(), RetryingStorage::without_thread(store, 100_000, LONG))
 }
@@ -371,4 +372,19 @@ fn other_requests_and_limits_end_the_commit_delay_of_their_slot() {
         assert_eq!(subject.close().now_or_never(), Some(()));
         assert_eq!(other_slot.now_or_never(), Some(Ok(())));
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_commit_delay_is_longer_after_messages_of_many_slots() {
+    let short = Duration::from_millis(1);
+    let (_store, subject) = delaying(short);
+    let time_of_messages = async |owners: u64| {
+        let began = tokio::time::Instant::now();
+        join_all((0..owners).map(|owner| subject.write(message(&format!("{owner}@x"), owners)))).await;
+        began.elapsed()
+    };
+
+    assert_eq!(time_of_messages(20).await, short);
+    assert_eq!(time_of_messages(1).await, LONG);
+    assert_eq!(time_of_messages(2).await, short);
 }

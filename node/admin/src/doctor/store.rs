@@ -51,15 +51,13 @@ pub(super) async fn check_standbys(run: &Run<'_>) {
         let asked = async { storage::asynchronous_standbys(config).await.map_err(io::Error::other) };
         // `check` reports a store that does not answer.
         let Ok(standbys) = in_time(asked).await else { continue };
-        let (level, fix) = match config.kind {
-            _ if !standbys.is_avoidable => (Severity::Ok, ""),
-            Kind::Redis => (Severity::Warning, "Set storage.replicas_min = 1."),
-            _ => (
-                Severity::Warning,
-                "Set synchronous_standby_names in PostgreSQL, and keep synchronous_commit on.",
-            ),
+        let remedy = match config.kind {
+            Kind::Redis => "Set storage.replicas_min = 1.",
+            _ => "Set synchronous_standby_names in PostgreSQL, and keep synchronous_commit on.",
         };
-        for name in standbys.names {
+
+        for storage::AsynchronousStandby { name, is_avoidable } in standbys {
+            let (level, fix) = if is_avoidable { (Severity::Warning, remedy) } else { (Severity::Ok, "") };
             let what =
                 format!("The standby {name} of the store is asynchronous. A failover to it can lose writes.");
             run.add(Check::Store, level, what, fix);

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use futures_util::future::{join, join_all};
-use muster_store::Write;
+use muster_store::{Query, Reply, Write};
 
 use super::super::{Server, citus, scan};
 use super::open;
@@ -20,13 +20,14 @@ const MOVE: &str = "SELECT citus_move_shard_placement(shardid, source, target, '
 /// Enough logs for all shards.
 const LOGS: u64 = 500;
 
-/// A scan finds all writes from before, during and after the move of a shard. Does nothing without Citus.
+/// Queries and a scan find all writes from before, during and after the move of a shard. Does nothing without Citus.
 pub(crate) async fn a_move_loses_no_write(config: &Config) {
     let client = Server::new(config).unwrap().connect().await.unwrap();
     if !citus::is_distributed(&client).await.unwrap() {
         return;
     }
     let (store, rounds, has_moved) = (open(config).await, Cell::new(0_u64), Cell::new(false));
+    let reader = open(config).await;
     let write_round = async || {
         rounds.set(rounds.get() + 1);
         let writes = (0..LOGS).map(|n| {
@@ -35,6 +36,12 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
             store.write_once(BatchId::new(u64::MAX - 1, number), batch.into())
         });
         join_all(writes).await.into_iter().for_each(Result::unwrap);
+
+        // Another session reads, because a refused write would give this one the new placement.
+        let counts = (0..LOGS).map(|n| reader.query(Query::Count(log(&format!("{n}@moved")))));
+        for count in join_all(counts).await {
+            assert_eq!(count, Ok(Reply::Count(rounds.get())));
+        }
     };
     write_round().await;
     let moving = async {

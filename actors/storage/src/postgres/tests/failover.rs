@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{config, put, start_server};
 use crate::contract::{self, StoreUnderTest, all, document, log};
-use crate::{AsynchronousStandbys, Batch, Config};
+use crate::{AsynchronousStandby, Batch, Config};
 
 /// Connects a client to the first server that runs. Like PgBouncer, it keeps the client's connection when that server ends.
 async fn pool(mut client: TcpStream, servers: [SocketAddr; 2]) -> std::io::Result<()> {
@@ -88,7 +88,7 @@ fn an_asynchronous_standby_is_named_and_gets_the_changes_of_access_of_all_nodes(
     let nodes = contract::run(contract::access::open_nodes(&config));
     let standbys_become = |names: &[&str], is_avoidable: bool| {
         let expected =
-            AsynchronousStandbys { names: names.iter().map(|it| (*it).into()).collect(), is_avoidable };
+            Vec::from_iter(names.iter().map(|it| AsynchronousStandby { name: (*it).into(), is_avoidable }));
         muster_kit::wait_until(|| contract::run(crate::asynchronous_standbys(&config)).unwrap() == expected);
     };
     standby.start_as_standby(&mut primary).unwrap();

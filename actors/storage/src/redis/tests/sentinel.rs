@@ -153,7 +153,8 @@ fn an_asynchronous_replica_is_named_and_gets_the_changes_of_access_of_all_nodes(
         for (replicas_min, names) in [(0, vec![replica.address()]), (1, vec![])] {
             let found =
                 crate::asynchronous_standbys(&Config { replicas_min, ..config.clone() }).await.unwrap();
-            assert_eq!((found.names, found.is_avoidable), (names, replicas_min == 0));
+            let avoidable = |name| crate::AsynchronousStandby { name, is_avoidable: true };
+            assert_eq!(found, Vec::from_iter(names.into_iter().map(avoidable)));
         }
         let nodes = contract::access::open_nodes(&config).await;
         master.command(&["ACL", "SETUSER", "default", "-psync", "-sync"]).unwrap();
