@@ -87,8 +87,12 @@ fn the_proxy_protocol_names_the_clients_of_all_listeners() {
     let answer = shake_hands(&mut tls(web, ROMEO).unwrap(), "/xmpp-websocket", "localhost", upgrade);
     assert!(answer.starts_with("HTTP/1.1 429 "), "{answer}");
     let upload = running.addresses(Kind::Upload)[0];
-    let _held = [tls(upload, ROMEO).unwrap(), tls(upload, ROMEO).unwrap()];
-    assert!(tls(upload, ROMEO).is_none(), "a client gets half of the connections");
+    let mut oldest = tls(upload, ROMEO).unwrap();
+    let _second = tls(upload, ROMEO).unwrap();
+    assert!(!lists_limit(&running, AddressLimit::HttpConnections));
+    assert_eq!(status(&mut tls(upload, ROMEO).unwrap(), "/nothing", ""), "404");
+    assert!(lists_limit(&running, AddressLimit::HttpConnections), "a client gets half of the connections");
+    assert!(!matches!(oldest.read(&mut [0]), Ok(1)), "the third connection has replaced the first");
     assert_eq!(status(&mut tls(upload, TYBALT).unwrap(), "/nothing", ""), "404");
     assert_eq!(status(&mut tls(web, "127.0.0.1").unwrap(), "/metrics", ""), "404", "no client is local");
     running.stop().unwrap();
