@@ -164,12 +164,17 @@ fn http_2_is_not_served() {
 
 /// Sends a BOSH request.
 fn start_post(address: SocketAddr, body: &str) -> TcpStream {
+    start_post_with(address, "close", body)
+}
+
+/// The same with this value of the header `Connection`.
+fn start_post_with(address: SocketAddr, connection: &str, body: &str) -> TcpStream {
     let mut stream = dial(address);
     let body = format!("<body xmlns='http://jabber.org/protocol/httpbind' {body}</body>");
     let length = body.len();
     write!(
         stream,
-        "POST /http-bind HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+        "POST /http-bind HTTP/1.1\r\nHost: localhost\r\nConnection: {connection}\r\nContent-Length: {length}\r\n\r\n{body}"
     )
     .unwrap();
     stream
@@ -322,13 +327,10 @@ fn silent_or_slow_connections_keep_no_user_of_their_address_out() {
         let folder = tempfile::tempdir().unwrap();
         let (running, address, _) = node(folder.path());
         let receiver = BoshClient::login(address);
-        let mut poll = start_post(address, &format!("sid='{}' rid='{}'>", receiver.sid, receiver.rid + 1));
+        let request = format!("sid='{}' rid='{}'>", receiver.sid, receiver.rid + 1);
+        let mut poll = start_post_with(address, "keep-alive", &request);
 
-        let mut strangers = Vec::new();
-        while !lists_limit(&running, AddressLimit::HttpConnections) {
-            assert!(strangers.len() < 2 * address_max);
-            strangers.push(begin(dial(address)));
-        }
+        let _strangers = Vec::from_iter((0..address_max).map(|_| begin(dial(address))));
 
         let to = &receiver.jid;
         let message = format!("><message xmlns='jabber:client' to='{to}'><body>meanwhile</body></message>");
@@ -338,7 +340,10 @@ fn silent_or_slow_connections_keep_no_user_of_their_address_out() {
             "fence",
         );
 
-        assert!(until(&mut poll, "\r\n").starts_with("HTTP/1.1 200"), "the oldest connection was protected");
+        // A replaced connection can still get its response, but that response closes it.
+        let head = until(&mut poll, "\r\n\r\n");
+        assert!(head.starts_with("HTTP/1.1 200") && !head.contains("connection: close"), "{head}");
+        assert!(lists_limit(&running, AddressLimit::HttpConnections));
         running.stop().unwrap();
     }
 }
