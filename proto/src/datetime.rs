@@ -21,6 +21,13 @@ pub fn stamp(at: Timestamp) -> String {
     text
 }
 
+/// Writes a `<delay/>` with this time (XEP-0203).
+pub(crate) fn write_delay(at: Timestamp, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"<delay xmlns='urn:xmpp:delay' stamp='");
+    out.extend_from_slice(stamp(at).as_bytes());
+    out.extend_from_slice(b"'/>");
+}
+
 /// Reads a XEP-0082 DateTime with any offset and any number of fractional digits. Times before 1970 become 1970.
 pub fn parse(text: &str) -> Option<Timestamp> {
     // RFC 3339 also permits other separators and lower case.

@@ -5,11 +5,11 @@
 use jid::BareJid;
 use minidom::Element;
 
-use super::{remove_forged, time_of};
+use super::{remove_forged, stanza_id, time_of};
 use crate::machine::Timestamp;
 use crate::stanza::Stanza;
 use crate::store::Codec;
-use crate::xml::{Build, el};
+use crate::xml::{Build, Serialized, el};
 use crate::{datetime, ns};
 
 crate::store::table! {
@@ -51,6 +51,13 @@ pub fn identify(id: u64, message: Option<&mut Element>, archive: &str) -> (Strin
         *own = el("stanza-id", ns::SID).with("by", archive).with("id", &known);
     }
     (known, time.unwrap_or(time_of(id)))
+}
+
+/// Whether [`identify`] could find another id or time than those of the entry `id`.
+pub(super) fn may_be_marked(id: u64, message: Serialized<'_>, archive: &BareJid) -> bool {
+    let usual = stanza_id(archive, id);
+    let attributes = usual.trim_start_matches("<stanza-id").as_bytes();
+    message.tags("stanza-id").any(|tag| !tag.starts_with(attributes))
 }
 
 /// The date of the entry `id`. Only an entry that may carry a date is parsed.

@@ -27,6 +27,7 @@ use crate::machine::{Env, Machine, SKEW_MILLIS_MAX, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Log, Select, StoreError};
+use crate::xml::Serialized;
 
 pub use clock::RetentionClock;
 pub use full_text::search_words;
@@ -94,6 +95,11 @@ pub trait Archiving: Machine {
 
     /// Removes from an archived message what the sender of the query may not see.
     fn redact(&self, _iq: &Stanza, _message: &mut Element, _: &Env<'_>) {}
+
+    /// Whether [`Archiving::redact`] could change the message for any reader.
+    fn may_redact(&self, _message: Serialized<'_>, _: &Env<'_>) -> bool {
+        false
+    }
 
     /// Whether a check of the archive's limits is in progress.
     fn retention_check_running(&mut self) -> &mut bool;

@@ -9,6 +9,7 @@ use crate::room::Room;
 use crate::session::Session;
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Log, Select, StoreError};
+use crate::xml::Serialized;
 
 /// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
 const READING_POINTS: u64 = 10;
@@ -57,6 +58,10 @@ impl Archiving for Room {
 
     fn redact(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
         self.hide_author(iq, message, env);
+    }
+
+    fn may_redact(&self, message: Serialized<'_>, env: &Env<'_>) -> bool {
+        self.may_hide_author(message, env)
     }
 
     fn retention_check_running(&mut self) -> &mut bool {

@@ -8,13 +8,13 @@ use jid::Jid;
 use minidom::Element;
 
 use super::with::{is_author, is_with};
-use super::{Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id};
+use super::{Archiving, HISTORY, conversation, full_text, imported, is_ahead, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Step, Timestamp, store_error};
-use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
+use crate::stanza::{Condition, ErrorType, Facts, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Page, Search};
-use crate::xml::{Build, el};
+use crate::xml::{Build, Serialized, el, writer};
 use crate::{codecs, datetime, ns};
 
 /// The maximum number of messages on one page.
@@ -23,6 +23,8 @@ const PAGE_MAX: usize = 100;
 const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// The maximum length of a `queryid` in bytes. Each result repeats it.
 const QUERY_ID_BYTES_MAX: usize = 256;
+/// The usual size of the tags around a message in a result, in bytes.
+const RESULT_TAGS_BYTES: usize = 224;
 /// The maximum number of entries in one read from the store.
 const CHUNK: usize = 256;
 /// The number of entries in the first read of a search that may have to skip many. It doubles with each read of small messages.
@@ -487,10 +489,9 @@ impl ArchiveQuery {
         }
         let (mut results, mut ids) = (vec![], vec![]);
         for (id, xml) in std::mem::take(&mut self.found) {
-            let mut message = self.visible(id, &xml, machine, step);
-            let (id, at) = imported::identify(id, message.as_mut(), &self.key.owner);
-            results.push(self.result(&id, at, message));
-            ids.push(id);
+            let entry = self.entry_for_reader(id, xml, machine, step);
+            results.push(self.result(&entry));
+            ids.push(entry.id);
         }
         let id = |id: Option<&String>, name| id.map(|id| el(name, ns::RSM).text_of(id));
         let set =
@@ -511,26 +512,61 @@ impl ArchiveQuery {
         machine.send_result(self.iq.result(Some(&fin)), step);
     }
 
+    /// The entry as the requester gets it. Most messages need no change, and so no tree.
+    fn entry_for_reader<M: Archiving>(&self, id: u64, xml: Vec<u8>, machine: &M, env: &Env<'_>) -> Entry {
+        let is_unchanged = Serialized::check(&xml).is_some_and(|message| {
+            !machine.may_redact(message, env) && !imported::may_be_marked(id, message, machine.archive_owner())
+        });
+        if is_unchanged {
+            return Entry { id: id.to_string(), at: time_of(id), message: xml };
+        }
+
+        let mut tree = self.visible(id, &xml, machine, env);
+        let (id, at) = imported::identify(id, tree.as_mut(), &self.key.owner);
+        let mut message = Vec::new();
+        if let Some(tree) = &tree {
+            writer::element(tree, ns::FORWARD, &mut message);
+        }
+        Entry { id, at, message }
+    }
+
     /// An archived message as clients get it (§4.2).
-    fn result(&self, id: &str, at: Timestamp, message: Option<Element>) -> Stanza {
-        let result = result_at(self.queryid.as_deref(), id, at, message);
-        let mut stanza = Stanza::new(Kind::Message(MessageType::Normal)).with(&result);
-        (stanza.to, stanza.from) = (self.iq.from.clone(), self.iq.to.clone());
-        stanza.facts |= Facts::RESULT;
+    fn result(&self, entry: &Entry) -> Stanza {
+        let mut xml = Vec::with_capacity(entry.message.len() + RESULT_TAGS_BYTES);
+        xml.extend_from_slice(b"<result xmlns='urn:xmpp:mam:2'");
+        writer::attribute("id", &entry.id, &mut xml);
+        if let Some(queryid) = &self.queryid {
+            writer::attribute("queryid", queryid, &mut xml);
+        }
+        xml.extend_from_slice(b"><forwarded xmlns='urn:xmpp:forward:0'>");
+        datetime::write_delay(entry.at, &mut xml);
+        xml.extend_from_slice(&entry.message);
+        xml.extend_from_slice(b"</forwarded></result>");
+
+        let mut stanza = Stanza::message(MessageType::Normal);
+        stanza.to.clone_from(&self.iq.from);
+        stanza.from.clone_from(&self.iq.to);
+        stanza.facts = Facts::RESULT;
+        stanza.inner = xml.into();
         stanza
     }
+}
+
+/// An entry of an archive, as one reader gets it.
+struct Entry {
+    /// The id that clients know.
+    id: String,
+    at: Timestamp,
+    /// The XML of the message. It is empty if the stored value is damaged.
+    message: Vec<u8>,
 }
 
 /// An archived message with its id and its time.
 pub fn result(archive: &str, id: u64, mut message: Option<Element>) -> Element {
     let (_, at) = imported::identify(id, message.as_mut(), archive);
-    result_at(None, &id.to_string(), at, message)
-}
-
-fn result_at(queryid: Option<&str>, id: &str, at: Timestamp, message: Option<Element>) -> Element {
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(at));
     let forwarded = el("forwarded", ns::FORWARD).child(delay).children_of(message);
-    el("result", ns::MAM).with_some("queryid", queryid).with("id", id).child(forwarded)
+    el("result", ns::MAM).with("id", id.to_string()).child(forwarded)
 }
 
 fn unknown_id(id: &str) -> StanzaError {

@@ -23,9 +23,9 @@ use super::{PUBSUB, content_field, notify, parse_payload, remote};
 use crate::hooks::{Cx, Event, State, Verdict};
 use crate::machine::{ClusterTime, Env, Step, Timestamp};
 use crate::session::Session;
-use crate::stanza::{Kind, PresenceType, Stanza};
+use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 use crate::store::StoreError;
-use crate::xml::{Build, el};
+use crate::xml::{Build, Serialized, el, writer};
 use crate::{author, datetime, ns};
 
 /// The child of the probe of a client that has come online.
@@ -37,6 +37,8 @@ pub(super) const RETRIES_MAX: u32 = 20;
 /// The readers whose last items can wait at one account, and those of them that can belong to one contact.
 const DELAYED_MAX: usize = 1_024;
 const DELAYED_OF_CONTACT_MAX: usize = 32;
+/// The usual size of the tags around the payload of an event, in bytes.
+const EVENT_TAGS_BYTES: usize = 320;
 
 /// The reason for which a reader gets the events of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,14 +294,33 @@ fn send_stored<C: NodeContainer>(
     });
 }
 
+/// The notification about a last item (XEP-0060 §6.1.7). Each login causes hundreds, so it is written without a tree.
 fn event<C: NodeContainer>(session: &C, name: &str, node: &Node, item: &Item, payload: &[u8]) -> Stanza {
-    let payload =
-        node.config.payloads.then(|| parse_payload(session.key_owner(), name, &item.id, payload)).flatten();
     let publisher = node.config.publisher(item.by.as_ref(), session.address());
-    let delay =
-        el("delay", ns::DELAY).with("stamp", datetime::stamp(Timestamp(item.date.unwrap_or(item.at))));
-    let event = notify::item(name, Some(&item.id), publisher, payload);
-    let mut message = notify::message(session, &node.config, &event).with(&delay);
+    let mut xml = Vec::with_capacity(payload.len() + EVENT_TAGS_BYTES);
+    xml.extend_from_slice(notify::ITEMS_START.as_bytes());
+    writer::attribute("node", name, &mut xml);
+    xml.extend_from_slice(b"><item");
+    writer::attribute("id", &item.id, &mut xml);
+    if let Some(publisher) = publisher {
+        writer::attribute("publisher", publisher.as_str(), &mut xml);
+    }
+    xml.push(b'>');
+
+    if node.config.payloads {
+        if let Some(payload) = Serialized::check(payload) {
+            xml.extend_from_slice(payload.as_bytes());
+        } else if let Some(payload) = parse_payload(session.key_owner(), name, &item.id, payload) {
+            writer::element(&payload, ns::PUBSUB_EVENT, &mut xml);
+        }
+    }
+    xml.extend_from_slice(b"</item></items></event>");
+    datetime::write_delay(Timestamp(item.date.unwrap_or(item.at)), &mut xml);
+
+    let mut message = Stanza::message(MessageType::Headline);
+    message.facts = Facts::PUBSUB_EVENT | Facts::DELAY;
+    message.inner = xml.into();
+    let mut message = notify::from_node(session, &node.config, message);
     if let Some(by) = publisher.filter(|_| publisher == item.by.as_ref()) {
         author::add(&mut message, by);
     }

@@ -31,6 +31,17 @@ pub const UNFILTERED: &str = "unfiltered";
 /// The number of owners who are told about subscriptions. An owner can name any addresses as further owners.
 pub(super) const NOTIFIED_OWNERS_MAX: usize = 8;
 
+/// The beginning of each event about items that this server writes.
+pub(super) const ITEMS_START: &str = "<event xmlns='http://jabber.org/protocol/pubsub#event'><items";
+
+/// The node of an event about items, without parsing. `None`: the stanza has another form than the events of this server.
+pub fn node_of_items(event: &Stanza) -> Option<&str> {
+    let value = event.inner.strip_prefix(ITEMS_START.as_bytes())?.strip_prefix(b" node='")?;
+    let node = str::from_utf8(&value[..memchr::memchr(b'\'', value)?]).ok()?;
+    // A parser would replace references and white space.
+    (!node.contains(['&', '\t', '\n', '\r'])).then_some(node)
+}
+
 /// An `<event/>` about items of a node.
 fn items(node: &str, child: Option<Element>) -> Element {
     el("event", ns::PUBSUB_EVENT).child(el("items", ns::PUBSUB_EVENT).with("node", node).children_of(child))
@@ -71,8 +82,14 @@ pub(super) fn configured(node: &str, config: &Config) -> Element {
 
 /// An event of a node with this configuration, as a message without a receiver.
 pub(super) fn message<C: NodeContainer>(session: &C, config: &Config, event: &Element) -> Stanza {
+    from_node(session, config, Stanza::message(MessageType::Headline).with(event))
+}
+
+/// Gives a message with an event the sender and the type that the node has.
+pub(super) fn from_node<C: NodeContainer>(session: &C, config: &Config, mut message: Stanza) -> Stanza {
     let kind = if config.normal_messages { MessageType::Normal } else { MessageType::Headline };
-    let message = Stanza::message(kind).with_from(session.address().clone()).with(event);
+    message.kind = Kind::Message(kind);
+    message.from = Some(session.address().clone().into());
     if config.only_to_available { for_interested(message) } else { message }
 }
 

@@ -17,7 +17,7 @@ use crate::machine::{Env, Machine, Step, store_error};
 use crate::ns;
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 use crate::store::Page;
-use crate::xml::writer;
+use crate::xml::{Serialized, writer};
 
 /// The start tag of the element with the real author.
 const AUTHOR_TAG: &[u8] = b"<x xmlns='http://jabber.org/protocol/muc#user'>";
@@ -98,6 +98,12 @@ impl Room {
         if let Some(Ok(alias)) = message.attr("from").map(jid::Jid::stored) {
             hide_stamps_in(message.children_mut(), &alias);
         }
+    }
+
+    /// Whether [`Room::hide_author`] could change the message for any reader.
+    pub(crate) fn may_hide_author(&self, message: Serialized<'_>, env: &Env<'_>) -> bool {
+        let may_have_mark = message.tags("status").next().is_some();
+        may_have_mark || !self.sees_jids(Role::None) || !env.options.rules.is_empty()
     }
 
     /// The recent messages as they are archived, oldest first.

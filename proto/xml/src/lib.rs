@@ -8,6 +8,7 @@ mod head;
 pub mod limits;
 pub mod ns;
 pub mod reader;
+mod serialized;
 mod skip;
 pub mod stanza;
 pub mod stream;
@@ -18,6 +19,7 @@ pub mod writer;
 use minidom::rxml::{Namespace, NcName};
 
 pub use minidom::Element;
+pub use serialized::Serialized;
 pub use tree::parse;
 
 /// Short methods that build an [`Element`].

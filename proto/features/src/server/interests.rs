@@ -3,6 +3,7 @@
 //! The account caches only answers that match their hash. Any other answer applies to the client that gave it. A client without
 //! an answer is asked again at its next presence, resumption or event, and gets the last items when it answers.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use jid::{BareJid, Jid};
@@ -290,6 +291,18 @@ fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict
     Verdict::Pass
 }
 
+/// The node of [`filtered_node`]. The usual event of a local contact is not parsed.
+fn filtered_name<'a>(cx: &Cx<'_, '_>, stanza: &'a Stanza) -> Option<Cow<'a, str>> {
+    let is_local = stanza.from.as_ref().is_some_and(|it| it.node().is_some() && !remote::is_remote(it, cx.step));
+    if is_local
+        && stanza.tags("headers").next().is_none()
+        && let Some(node) = notify::node_of_items(stanza)
+    {
+        return Some(node.into());
+    }
+    filtered_node(cx, stanza).map(|(node, _)| node.into())
+}
+
 /// The node of an event that only interested clients get, and whether the event has an item. `None`: every client gets it.
 fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     // Events of a service were subscribed to. So were events with the id of a subscription.
@@ -312,7 +325,7 @@ fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         return;
     }
     let skipped: Vec<_> = cx.session.available().filter(|it| !it.wants_messages()).map(|it| it.sid).collect();
-    if !skipped.is_empty() && filtered_node(cx, stanza).is_some() {
+    if !skipped.is_empty() && filtered_name(cx, stanza).is_some() {
         skipped.into_iter().for_each(|sid| cx.deliver(sid, (*stanza).clone()));
     }
 }
@@ -341,10 +354,10 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let Some(sid) = cx.sid.filter(|_| stanza.facts.contains(Facts::PUBSUB_EVENT)) else {
         return Verdict::Pass;
     };
-    let Some((node, _)) = filtered_node(cx, stanza) else { return Verdict::Pass };
+    let Some(node) = filtered_name(cx, stanza) else { return Verdict::Pass };
     retry_query(cx, sid);
     let Some(client) = cx.session.resource(sid) else { return Verdict::Drop };
-    if effective_nodes(cx.session, client).contains(&node) {
+    if effective_nodes(cx.session, client).iter().any(|wanted| *wanted == node) {
         return Verdict::Pass;
     }
     if wanted_nodes(cx.session, client).is_none() && own_answer(client).is_none() {

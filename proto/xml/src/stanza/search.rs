@@ -1,18 +1,14 @@
 //! Searches the unparsed children of a stanza. A search costs much less than a tree, and can show that no tree is needed.
 
 use super::Stanza;
-use crate::chars::is_space;
+use crate::serialized;
 
 impl Stanza {
     /// The bytes after the name of each start tag with this local name, at any depth and up to the end of the children.
     ///
     /// No such tag is missed, because XML has no escapes in names. Text that looks like such a tag is included.
     pub fn tags<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a [u8]> {
-        memchr::memmem::find_iter(&self.inner, name).filter_map(move |at| {
-            let (before, rest) = (self.inner[..at].last()?, &self.inner[at + name.len()..]);
-            let ends_name = rest.first().is_some_and(|next| is_space(*next) || matches!(next, b'/' | b'>'));
-            (matches!(before, b'<' | b':') && ends_name).then_some(rest)
-        })
+        serialized::tags(&self.inner, name)
     }
 }
 
