@@ -52,5 +52,6 @@ fn the_store_at_a_url_holds_the_contract() {
     super::run(async { super::backend_holds(open_if_unused(&config).await.unwrap()).await });
     if matches!(config.kind, Kind::Postgres) {
         super::run(postgres::tests::citus::a_move_loses_no_write(&config));
+        super::run(postgres::tests::citus::a_replaced_worker_answers_no_query(&config));
     }
 }

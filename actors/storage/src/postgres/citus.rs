@@ -47,6 +47,13 @@ pub(super) const CHECK: &str = "IF cardinality(_shards) <> (SELECT count(*) FROM
         RAISE connection_exception USING MESSAGE = 'a shard has moved to another worker';
     END IF;";
 
+/// Fails unless the coordinator still has each of `_workers`. See [`Placement::workers`].
+pub(super) const CONFIRM_WORKERS: &str = "BEGIN
+    IF NOT string_to_array(_workers, chr(10))
+        <@ ARRAY(SELECT groupid || ' ' || nodename || ' ' || nodeport FROM pg_dist_node WHERE noderole = 'primary') THEN
+        RAISE connection_exception USING MESSAGE = 'another server has replaced a worker';
+    END IF; END";
+
 /// The parts of all tables for one range of hashes.
 pub(super) struct Shard {
     /// Its id in the table `slots`.
@@ -121,6 +128,15 @@ impl Placement {
             slots.entry(self.shards[*at].worker).or_insert(slot);
         }
         slots.into_values().collect()
+    }
+
+    /// One line for each worker, with its group id, host name and port.
+    pub(super) fn workers(&self) -> String {
+        let describe = |slot: Slot| {
+            let Shard { worker, address: (host, port), .. } = self.shard(slot);
+            format!("{worker} {host} {port}")
+        };
+        Vec::from_iter(self.sample_slots().into_iter().map(describe)).join("\n")
     }
 
     /// Connects to the database with this name on each worker.

@@ -1,4 +1,5 @@
 //! The connections of a session to the workers of Citus. With them, queries and writes do not pass the coordinator.
+//! It only [confirms the workers](super::session::PostgresSession::confirm_workers) for each group of queries.
 //!
 //! A task opens them, and repeats its attempt until it succeeds. Meanwhile the coordinator delegates the calls.
 

@@ -125,13 +125,10 @@ impl Source {
         let body = match placement {
             None => self.body.replace("$statement", &cases),
             Some(placement) => {
-                // A stable function has one snapshot. Its check shows that the snapshot has the shards, and not that they are still here.
-                let lock = match self.returns.ends_with("STABLE") {
-                    true => format!("PERFORM {}(_shards);", lock_function().name),
-                    false => citus::LOCK.to_owned(),
-                };
+                // A stable function has one snapshot, which is older than its lock. That snapshot must have the shards too.
+                let check = if self.returns.ends_with("STABLE") { citus::CHECK } else { "" };
                 let body = self.body.replace("$statement", &placement.on_shard(&cases));
-                format!("{lock} {} {body}", citus::CHECK)
+                format!("PERFORM {}(_shards); {check} {body}", lock_function().name)
             }
         };
         format!(
@@ -140,6 +137,17 @@ impl Source {
             END IF; {body}; END"
         )
     }
+}
+
+/// The servers on which a function exists.
+#[derive(Clone, Copy)]
+enum Distribution {
+    /// The server of the connection.
+    Local,
+    /// All servers of Citus.
+    Everywhere,
+    /// All servers of Citus. The coordinator delegates each call to the worker that has the slot `_route`.
+    ByRoute,
 }
 
 /// The name and the definition of a function.
@@ -154,17 +162,22 @@ impl Definition {
         Self { name: format!("{prefix}_{:016x}", hash64(text.as_bytes())), text }
     }
 
-    /// Creates the function unless it exists. With Citus, `distribution` has the further arguments of `create_distributed_function`.
-    async fn create(&self, client: &Client, distribution: Option<&str>) -> Result<(), Error> {
+    /// Creates the function unless it exists.
+    async fn create(&self, client: &Client, distribution: Distribution) -> Result<(), Error> {
         let Self { name, text } = self;
         if run(client, "SELECT to_regproc($1) IS NOT NULL", &[Value::Text(name)]).await?[0].get(0) {
             return Ok(());
         }
 
-        let mut create = format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK);
-        if let Some(more) = distribution {
-            let _ = write!(create, "; SELECT create_distributed_function('{name}'::regproc::oid{more})");
-        }
+        let distribute = match distribution {
+            Distribution::Local => String::new(),
+            Distribution::Everywhere => format!("SELECT create_distributed_function('{name}'::regproc::oid)"),
+            Distribution::ByRoute => {
+                format!("SELECT create_distributed_function('{name}'::regproc::oid, '_route', 'slots')")
+            }
+        };
+        let create =
+            format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}; {distribute}", schema::LOCK);
         client.batch_execute(&create).await
     }
 }
@@ -176,6 +189,33 @@ fn lock_function() -> Definition {
         "muster_lock",
         format!("(_shards BIGINT[]) RETURNS VOID LANGUAGE plpgsql {SETTINGS} AS $${body}$$"),
     )
+}
+
+/// A function for the coordinator of Citus. It fails if one of these workers has another address now.
+fn confirm_function() -> Definition {
+    let body = citus::CONFIRM_WORKERS;
+    Definition::new("muster_confirm", format!("(_workers TEXT) RETURNS VOID LANGUAGE plpgsql AS $${body}$$"))
+}
+
+/// The functions that only Citus needs.
+pub(super) struct CitusFunctions {
+    confirm: String,
+    workers: String,
+}
+
+impl CitusFunctions {
+    /// Creates the functions unless they exist.
+    pub(super) async fn create(client: &Client, placement: &Placement) -> Result<Self, Error> {
+        let confirm = confirm_function();
+        lock_function().create(client, Distribution::Everywhere).await?;
+        confirm.create(client, Distribution::Local).await?;
+        Ok(Self { confirm: format!("SELECT {}($1)", confirm.name), workers: placement.workers() })
+    }
+
+    /// Fails if the coordinator has replaced a worker of the placement.
+    pub(super) async fn confirm_workers(&self, coordinator: &Client) -> Result<(), Error> {
+        run(coordinator, &self.confirm, &[Value::Text(&self.workers)]).await.map(drop)
+    }
 }
 
 /// Code in which a condition chooses between two replacements of a placeholder.
@@ -194,7 +234,7 @@ pub(super) struct Function {
 }
 
 impl Function {
-    /// Creates the function unless it exists.
+    /// Creates the function unless it exists. With Citus, the [`CitusFunctions`] must exist.
     /// Its calls succeed only on the server with this start time, or on the workers of the placement.
     pub(super) async fn create(
         client: &Client,
@@ -213,10 +253,8 @@ impl Function {
         );
 
         let definition = Definition::new(source.name, text);
-        if placement.is_some() {
-            lock_function().create(client, Some("")).await?;
-        }
-        definition.create(client, placement.is_some().then_some(", '_route', 'slots'")).await?;
+        let distribution = if placement.is_some() { Distribution::ByRoute } else { Distribution::Local };
+        definition.create(client, distribution).await?;
 
         let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
         Ok(Self {

@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
+use futures_util::future::join;
 use muster_store::{Page, Query, Reply, Size, StoreError};
 use tokio_postgres::{Error, Row};
 
 use super::super::remote::recent_writes::MarkKey;
-use super::direct::WorkerConnections;
 use super::function::{Call, Source, statements};
 use super::partitions::DAY;
 use super::session::{PostgresSession, signed};
@@ -108,15 +108,13 @@ pub(super) async fn read(session: &PostgresSession, queries: &[&Query]) -> Resul
         }
     }
     let mut found: Vec<_> = queries.iter().map(|_| Vec::new()).collect();
-    for row in session.read.execute(&session.client, &session.workers, &calls).await? {
+    for row in execute(session, &calls).await? {
         found[row.get::<_, i32>(0).unsigned_abs() as usize].push(row);
     }
     Ok(found)
 }
 
 /// The numbers of these marks. A missing mark has 0.
-///
-/// With Citus, this query passes the coordinator. So it fails if another server has replaced a worker that still runs.
 pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result<Vec<u64>, Error> {
     let (mut calls, mut numbers) = (Vec::new(), vec![0; keys.len()]);
     for (request, &(slot, writer)) in keys.iter().enumerate() {
@@ -128,10 +126,21 @@ pub(super) async fn marks(session: &PostgresSession, keys: &[MarkKey]) -> Result
             ..Call::default()
         });
     }
-    for row in session.read.execute(&session.client, &WorkerConnections::new(), &calls).await? {
+    for row in execute(session, &calls).await? {
         numbers[row.get::<_, i32>(0).unsigned_abs() as usize] = row.get::<_, i64>(2).unsigned_abs();
     }
     Ok(numbers)
+}
+
+/// With Citus, the rows count only if the coordinator still has the workers that have returned them.
+async fn execute(session: &PostgresSession, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
+    if calls.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let rows = session.read.execute(&session.client, &session.workers, calls);
+    let (rows, confirmed) = join(rows, session.confirm_workers()).await;
+    confirmed.and(rows)
 }
 
 fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {

@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Error, Row};
 use super::citus::Placement;
 use super::connection::Connection;
 use super::direct::{Detour, WorkerConnections};
-use super::function::Function;
+use super::function::{CitusFunctions, Function};
 use super::server::Server;
 use super::{queries, writes};
 
@@ -29,6 +29,7 @@ pub(super) struct PostgresSession {
     /// Empty without Citus, and during a detour.
     pub(super) workers: WorkerConnections,
     detour: Option<Detour>,
+    citus: Option<CitusFunctions>,
     /// The view that this connection has read last.
     pub(super) view: parking_lot::Mutex<Vec<u8>>,
     pub(super) read: Function,
@@ -41,6 +42,11 @@ impl PostgresSession {
         let started = started(&client).await?;
         let placement = Placement::read(&client).await?.map(Arc::new);
         let identity = started ^ placement.as_deref().map_or(0, Placement::identity);
+
+        let citus = match &placement {
+            Some(placement) => Some(CitusFunctions::create(&client, placement).await?),
+            None => None,
+        };
         let read = Function::create(&client, &queries::SOURCE, started, placement.clone()).await?;
         let write = Function::create(&client, &writes::SOURCE, started, placement.clone()).await?;
 
@@ -51,6 +57,7 @@ impl PostgresSession {
             placement,
             workers: WorkerConnections::new(),
             detour: None,
+            citus,
             view: parking_lot::Mutex::default(),
             read,
             write,
@@ -65,6 +72,17 @@ impl PostgresSession {
         let database = run(&self.client, "SELECT current_database()::TEXT", &[]).await?[0].try_get(0)?;
         self.detour = Some(Detour::begin(server.clone(), placement, database));
         Ok(())
+    }
+
+    /// Asks the coordinator of Citus whether it has replaced one of the connected workers. Such a worker can still run, and answer with old data.
+    ///
+    /// Other nodes can write to its successor only after the coordinator has committed the replacement. So a query sees all earlier
+    /// writes, if this check begins after its request and succeeds. The check and the query can run at the same time.
+    pub(super) async fn confirm_workers(&self) -> Result<(), Error> {
+        match &self.citus {
+            Some(citus) if !self.workers.is_empty() => citus.confirm_workers(&self.client).await,
+            _ => Ok(()),
+        }
     }
 
     /// Uses the connections to the workers from now on, if they are open.

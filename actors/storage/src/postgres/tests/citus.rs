@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 use futures_util::future::{join, join_all};
 use muster_store::{Query, Reply, Write};
 
-use super::super::{Server, citus, scan};
+use super::super::session::PostgresSession;
+use super::super::{Server, citus, errors, queries, scan};
 use super::open;
 use crate::contract::log;
 use crate::{Batch, BatchId, Config, Record};
@@ -62,4 +63,37 @@ pub(crate) async fn a_move_loses_no_write(config: &Config) {
     };
     assert!(scan(config, &mut count).await.unwrap().is_continue());
     assert_eq!((found, store.take_rollback()), (rounds.get() * LOGS, None));
+}
+
+/// A session reads nothing from a worker that still runs after the coordinator has replaced it. Does nothing without Citus.
+///
+/// The new address names the same server in another spelling.
+pub(crate) async fn a_replaced_worker_answers_no_query(config: &Config) {
+    let server = Server::new(config).unwrap();
+    let client = server.connect().await.unwrap();
+    let mut session = PostgresSession::new(server.connect().await.unwrap()).await.unwrap();
+    let Some(placement) = session.placement.clone() else { return };
+    let database: String = client.query_one("SELECT current_database()::TEXT", &[]).await.unwrap().get(0);
+    session.workers = placement.connect(&server, &database).await.unwrap();
+
+    let query = Query::Count(log("replaced"));
+    let worker = placement.shard(crate::slots::slot(query.key())).worker;
+    let of_worker = format!("FROM pg_dist_node WHERE groupid = {worker} AND noderole = 'primary'");
+    let host: String = client.query_one(&format!("SELECT nodename {of_worker}"), &[]).await.unwrap().get(0);
+    let alias = if host.parse::<std::net::Ipv4Addr>().is_ok() {
+        format!("::ffff:{host}")
+    } else {
+        host.to_uppercase()
+    };
+    let replace = async |host: &str| {
+        let update = format!("SELECT citus_update_node(nodeid, '{host}', nodeport) {of_worker}");
+        client.batch_execute(&update).await.unwrap();
+    };
+    queries::read(&session, &[&query]).await.unwrap();
+
+    replace(&alias).await;
+    let result = queries::read(&session, &[&query]).await;
+    replace(&host).await;
+
+    assert_eq!(errors::text(&result.unwrap_err()), "another server has replaced a worker");
 }
