@@ -73,6 +73,10 @@ pub(crate) async fn a_replaced_worker_answers_no_query(config: &Config) {
     let client = server.connect().await.unwrap();
     let mut session = PostgresSession::new(server.connect().await.unwrap()).await.unwrap();
     let Some(placement) = session.placement.clone() else { return };
+    let right = "SELECT has_function_privilege('citus_update_node'::regproc, 'EXECUTE')";
+    let may_replace: bool = client.query_one(right, &[]).await.unwrap().get(0);
+    assert!(may_replace, "run `GRANT EXECUTE ON FUNCTION citus_update_node TO` this user, as `postgres`");
+
     let database: String = client.query_one("SELECT current_database()::TEXT", &[]).await.unwrap().get(0);
     session.workers = placement.connect(&server, &database).await.unwrap();
 
