@@ -113,7 +113,8 @@ impl HandledNumbers {
     }
 
     fn begin_backlog(&mut self, watermark: u32) {
-        let mut backlog = Box::new(Backlog { watermark, blocks: VecDeque::new() });
+        // An account has hundreds of backlogs after a storm of logins, and most of them never get a second block.
+        let mut backlog = Box::new(Backlog { watermark, blocks: VecDeque::with_capacity(1) });
         let numbers = (0..=WINDOW).rev().map(|distance| self.highest.wrapping_sub(distance));
         for number in numbers.filter(|number| self.contains(*number)) {
             backlog.insert(number);
