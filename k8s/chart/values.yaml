@@ -81,7 +81,7 @@ edge:
   autoscaling:
     enabled: false
     maxReplicas: 10
-    # The wanted mean of muster_load, such as 0.7. It needs prometheus-adapter, or another adapter for custom metrics. 0: only `metrics`.
+    # The wanted mean of muster_load, such as 0.5. It needs prometheus-adapter, or another adapter for custom metrics. 0: only `metrics`.
     load: 0
     metrics:
       - {type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}}

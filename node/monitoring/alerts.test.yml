@@ -304,6 +304,21 @@ tests:
       - { eval_time: 50m, expr: 'count by (instance) (ALERTS{alertname="MusterHeadroomLow", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterHeadroomLow follows the number of nodes
+    interval: 1m
+    input_series:
+      - { series: 'muster_load{job="three", instance="a"}', values: 0.7x60 }
+      - { series: 'muster_cluster_members{job="three", instance="a", state="up"}', values: 3x60 }
+      - { series: 'muster_load{job="three", instance="b"}', values: 0.6x60 }
+      - { series: 'muster_cluster_members{job="three", instance="b", state="up"}', values: 3x60 }
+      - { series: 'muster_load{job="four", instance="c"}', values: 0.7x60 }
+      - { series: 'muster_cluster_members{job="four", instance="c", state="up"}', values: 4x60 }
+      - { series: 'muster_load{job="one", instance="d"}', values: 0.7x60 }
+      - { series: 'muster_cluster_members{job="one", instance="d", state="up"}', values: 1x60 }
+    promql_expr_test:
+      - { eval_time: 50m, expr: 'count by (instance) (ALERTS{alertname="MusterHeadroomLow", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
   - name: MusterBurstsSlowed
     interval: 1m
     input_series:

@@ -227,7 +227,10 @@ groups:
             overload the others. If one node is affected, check its machine. Otherwise find the source of the load, or add nodes.
 
       - alert: MusterHeadroomLow
-        expr: avg_over_time(muster_load[10m]) > 0.8
+        # The survivors of one death must carry the load of all n nodes, so the limit is (n - 1) / n, and at most 0.8.
+        expr: >-
+          avg_over_time(muster_load[10m]) > 0.8
+          or avg_over_time(muster_load[10m]) > ignoring (state) 1 - 1 / (muster_cluster_members{state="up"} > 1)
         for: 30m
         labels: { severity: warning }
         annotations:
