@@ -12,7 +12,7 @@ CASES ?=
 ARCHIVE ?= 100000
 HOSTED ?= 100
 BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster-9-postgres muster muster-3 muster-mam muster-domains muster-hosted floor \
-  $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd-9-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
+  $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
 
 # The peers are newer than those of the system, so a comparison runs in a Debian root of its own.
 WITH_PEERS = $(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bench/with-peers $(TOOLS)/peers $(dir $(BENCH) $(or $(MUSTER),$(RELEASE))) --

@@ -3,7 +3,7 @@
 use muster_testbed::client::Security;
 
 use super::server::Kind;
-use super::{capacity, real_use};
+use super::{capacity, real_use, sizing};
 use crate::load::Report;
 
 /// A row of the comparison.
@@ -35,12 +35,16 @@ enum ServerSet {
     Domains,
     /// Servers with all features for real use, and at most three nodes.
     RealUse,
+    /// Muster with one node on SQLite, and with three on PostgreSQL.
+    Sizing,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Workload {
     /// Users with two devices, contacts and rooms. The option `--users` sets their number.
     RealUse,
+    /// Such users at the rates of their busiest hour. The server has all cores.
+    Sizing,
     /// Such users, with the same number and the same CPU quota for each node.
     Capacity,
     Chat {
@@ -152,12 +156,13 @@ pub(super) fn all() -> Vec<Case> {
     use Security::{Direct, Plain, Starttls, Tickets, WebSocket};
     use Workload::{
         Archived, Capacity, CatchUp, Chat, Conversation, Failover, Idle, Login, Offline, Presence, Rate,
-        RealUse, Relay, Room,
+        RealUse, Relay, Room, Sizing,
     };
     vec![
         Case::of(real_use::CASE, RealUse, Starttls, real_use::METRICS)
             .on_servers(ServerSet::RealUse)
-            .at_most(1),
+            .at_most(3),
+        Case::of(sizing::CASE, Sizing, Starttls, sizing::METRICS).on_servers(ServerSet::Sizing).at_most(3),
         Case::of(capacity::CASE, Capacity, Starttls, capacity::METRICS)
             .on_servers(ServerSet::Clusters)
             .at_most(1),
@@ -216,14 +221,22 @@ impl Case {
         matches!(self.work, Workload::Capacity)
     }
 
+    /// Whether the server and the load generator get one core each.
+    pub(super) fn is_pinned(&self) -> bool {
+        !matches!(self.work, Workload::Capacity | Workload::Sizing)
+    }
+
     /// Whether the case needs a newly started server, because it measures memory or kills a node.
     pub(super) fn needs_fresh(&self) -> bool {
         matches!(self.work, Workload::Idle | Workload::Failover { .. })
     }
 
-    /// Whether the server is stopped after a run: it has lost a node, or it has no other run.
+    /// Whether the server is stopped after a run: it has lost a node, or the run has filled its archives.
     pub(super) fn ends_server(&self) -> bool {
-        matches!(self.work, Workload::Failover { .. } | Workload::RealUse | Workload::Capacity)
+        matches!(
+            self.work,
+            Workload::Failover { .. } | Workload::RealUse | Workload::Sizing | Workload::Capacity
+        )
     }
 
     /// How many accounts it uses.
@@ -242,6 +255,7 @@ impl Case {
             Workload::Conversation { .. }
             | Workload::CatchUp { .. }
             | Workload::RealUse
+            | Workload::Sizing
             | Workload::Capacity => 0,
             Workload::Idle => idle,
         }
@@ -263,6 +277,7 @@ impl Case {
                 matches!(kind, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam)
             }
             (ServerSet::Domains, _) => kind == Kind::MusterDomains,
+            (ServerSet::Sizing, _) => matches!(kind, Kind::MusterSqlite | Kind::Muster3Postgres),
             (ServerSet::RealUse, _) => kind.is_for_real_use() && kind.nodes() <= 3,
         }
     }

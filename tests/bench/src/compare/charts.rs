@@ -9,7 +9,7 @@ use super::{Results, capacity, real_use};
 
 const WIDTH: f64 = 760.0;
 const LABELS: f64 = 150.0;
-const VALUES: f64 = 150.0;
+const VALUES: f64 = 170.0;
 const BAR: f64 = 17.0;
 const GAP: f64 = 12.0;
 pub(super) const PLOT: (f64, f64) = (WIDTH, 320.0);
@@ -19,8 +19,7 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
     let cpu =
         |metric: &Metric| metric.name.starts_with("CPU µs") || metric.name.starts_with("CPU ms per log");
     let memory = |metric: &Metric| metric.name.starts_with("KiB");
-    let cost =
-        |metric: &Metric| ["CPU", "SQL", "KiB", "bytes"].iter().any(|unit| metric.name.starts_with(unit));
+    let cost = |metric: &Metric| real_use::PICTURED.contains(&metric.name);
     let is_real_use = |case: &Case| case.name == real_use::CASE;
     let pictures = [
         (real_use::CASE, bars(cases, results, is_real_use, cost)),
@@ -32,7 +31,7 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
     pictures.into_iter().filter_map(|(name, picture)| Some((name, picture?))).collect()
 }
 
-/// A group of bars for each case, each group to its own scale.
+/// A group of bars for each case, each group to its own scale. A bar shows a median, and its label also has the range.
 fn bars(
     cases: &[Case],
     results: &Results,
@@ -60,12 +59,8 @@ fn group(title: &str, found: &[Figures]) -> Option<Canvas> {
         let y = BAR * (row as f64 + 1.0);
         let length = (WIDTH - LABELS - VALUES) * figures.median / most;
         canvas.text(LABELS - 8.0, y + BAR - 4.0, Anchor::End, "", figures.server);
-        let value = match figures.ratio {
-            Some(ratio) if !matches!(figures.server, "muster" | "muster-sqlite") => {
-                format!("{}  (× {ratio:.2})", ShortNumber(figures.median))
-            }
-            _ => format!("{}", ShortNumber(figures.median)),
-        };
+        let [median, least, most] = [figures.median, figures.least, figures.most].map(ShortNumber);
+        let value = format!("{median}  ({least} to {most})");
         canvas.rectangle((LABELS, y + 2.0), (length.max(1.0), BAR - 4.0), colour(figures.server), &value);
         canvas.text(LABELS + length + 6.0, y + BAR - 4.0, Anchor::Start, "", &value);
     }
@@ -120,7 +115,7 @@ fn latency(results: &Results) -> Option<String> {
     Some(stacked(&[plot.draw()]))
 }
 
-pub(super) fn colour(server: &str) -> &'static str {
+fn colour(server: &str) -> &'static str {
     match server {
         "muster" | "muster-sqlite" | "muster-mam" => "#1b6ca8",
         "muster-postgres" => "#4a8fc4",

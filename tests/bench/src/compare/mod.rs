@@ -1,5 +1,5 @@
 //! Compares servers in one run. Each case runs on each server in turn (A B C A B C). The server and the load generator use separate
-//! cores, except in the case `capacity`, which gives each node a CPU quota.
+//! cores, except in the cases `sizing` and `capacity`. The second gives each node a CPU quota.
 
 mod capacity;
 mod case;
@@ -7,6 +7,7 @@ mod charts;
 mod machine;
 mod real_use;
 mod server;
+mod sizing;
 mod table;
 mod workload;
 
@@ -54,7 +55,7 @@ pub struct Options {
     /// Seconds that are measured in each run, after a third of that to warm up
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Users of the case real-use: a multiple of 20, or 4 to 19. The numbers of messages grow with it
+    /// Users of the cases real-use and sizing: a multiple of 20, or 4 to 19. The numbers of messages grow with it
     #[arg(long, default_value_t = 200)]
     users: usize,
     /// Sessions that are held where memory is measured
@@ -142,6 +143,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         directory: dir,
         muster,
         domains: options.domains,
+        has_all_cores: false,
         population: Population::new(accounts.clone(), conference(), options.users)?,
         accounts,
         accounts_count: accounts_count + READERS,
@@ -255,6 +257,7 @@ impl RunningServers {
             let users =
                 if case.has_quotas() { USERS_PER_NODE * usize::from(kind.nodes()) } else { options.users };
             self.testbed.population = Population::new(self.testbed.accounts.clone(), conference(), users)?;
+            self.testbed.has_all_cores = matches!(case.work, Workload::Sizing);
             self.start(case, kind)?;
         }
         let server = self.servers.iter().find(|server| server.kind == kind);
@@ -283,8 +286,8 @@ impl RunningServers {
         self.servers.retain(|server| server.kind != kind);
     }
 
-    /// Pins this thread to a core, if the machine has several and the case has no quotas.
+    /// Pins this thread to a core, if the machine has several and the case asks for that.
     fn pin(&self, case: &Case, core: usize) -> anyhow::Result<()> {
-        if self.all_cores.count() > 1 && !case.has_quotas() { Cores::one(core).bind() } else { Ok(()) }
+        if self.all_cores.count() > 1 && case.is_pinned() { Cores::one(core).bind() } else { Ok(()) }
     }
 }

@@ -7,6 +7,14 @@ use crate::load::phase::{CHAT_HIGH, CHAT_LOW, LOGIN, PRESENCE, ROOM_HIGH, ROOM_L
 /// The name of the case.
 pub(super) const CASE: &str = "real-use";
 
+/// The figures that the picture of this case shows.
+pub(super) const PICTURED: [&str; 4] = [
+    "CPU ms per login",
+    "CPU ms per chat message, low rate",
+    "CPU ms per room message, low rate",
+    "CPU ms per presence change",
+];
+
 pub(super) const METRICS: &[Metric] = &[
     metric("CPU ms per login", cpu_ms::<LOGIN>),
     metric("CPU ms per chat message, low rate", cpu_ms::<CHAT_LOW>),
@@ -45,6 +53,14 @@ fn cpu_ms<const PHASE: usize>(report: &Report) -> f64 {
     of(report, PHASE, |phase| Some(phase.server_cpu_us / 1000.0))
 }
 
+pub(super) fn database_ms<const PHASE: usize>(report: &Report) -> f64 {
+    of(report, PHASE, |phase| Some(phase.database_cpu_us? / 1000.0))
+}
+
+pub(super) fn link_kb<const PHASE: usize>(report: &Report) -> f64 {
+    of(report, PHASE, |phase| Some(phase.link_bytes? / 1000.0))
+}
+
 fn statements<const PHASE: usize>(report: &Report) -> f64 {
     of(report, PHASE, |phase| phase.statements)
 }
@@ -66,7 +82,7 @@ fn p99_ms<const PHASE: usize>(report: &Report) -> f64 {
 }
 
 /// The growth of the resident memory since the start of the server, for two clients.
-fn kib_per_user<const PHASE: usize>(report: &Report) -> f64 {
+pub(super) fn kib_per_user<const PHASE: usize>(report: &Report) -> f64 {
     let growth = |phase: &Report| Some(phase.memory.rss_kib.saturating_sub(report.before?.rss_kib) as f64);
     of(report, PHASE, growth) * 2.0 / report.clients as f64
 }

@@ -10,10 +10,10 @@ use crate::load::Report;
 pub(super) struct Figures {
     pub(super) server: &'static str,
     pub(super) median: f64,
-    least: f64,
-    most: f64,
+    pub(super) least: f64,
+    pub(super) most: f64,
     /// The median of the ratios between this server and Muster in the same run.
-    pub(super) ratio: Option<f64>,
+    ratio: Option<f64>,
 }
 
 /// The figures of every server for one metric of a case.

@@ -32,7 +32,7 @@ impl Case {
         seconds: f64,
     ) -> anyhow::Result<Report> {
         let store = || server.store_usage(testbed);
-        if matches!(self.work, Workload::RealUse | Workload::Capacity) {
+        if matches!(self.work, Workload::RealUse | Workload::Sizing | Workload::Capacity) {
             let meters = Meters {
                 server: server.processes.clone(),
                 database: server.database_processes(),
@@ -40,10 +40,10 @@ impl Case {
                 link_bytes: &|| server.link_bytes(),
             };
             let load = RealUse::new(&testbed.population, server.targets(self.security))?;
-            return if self.has_quotas() {
-                load.capacity(&meters, &server.pids(), server.kind.is_muster())
-            } else {
-                load.run(&meters)
+            return match self.work {
+                Workload::Capacity => load.capacity(&meters, &server.pids(), server.kind.is_muster()),
+                Workload::Sizing => load.sizing(&meters),
+                _ => load.run(&meters),
             };
         }
         let settings = ClientSettings {
@@ -151,6 +151,7 @@ impl Case {
             }
             Workload::Idle
             | Workload::RealUse
+            | Workload::Sizing
             | Workload::Capacity
             | Workload::Failover { .. }
             | Workload::Conversation { .. }

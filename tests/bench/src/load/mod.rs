@@ -26,7 +26,7 @@ pub use idle::Idle;
 pub use login::LoginStorm;
 pub use offline::Offline;
 pub use presence::Groups;
-pub use real_use::{Meters, Population, RealUse, StoreUsage, capacity, phase};
+pub use real_use::{Meters, Population, RealUse, StoreUsage, capacity, phase, sizing};
 pub use register::Register;
 pub(crate) use relay::Relay;
 pub use report::{LoadParameters, Report};

@@ -139,6 +139,8 @@ pub(super) struct ServerEnvironment {
     pub(super) muster: PathBuf,
     /// The number of domains of `muster-hosted`.
     pub(super) domains: usize,
+    /// Whether the nodes that start next may use all cores, with their default number of threads.
+    pub(super) has_all_cores: bool,
     /// The users of the server for real use that starts next, or runs.
     pub(super) population: Population,
     pub(super) accounts: Accounts,
@@ -187,8 +189,8 @@ impl Server {
     /// Starts a server on the cores of this thread, and waits until it accepts connections.
     pub(super) fn start(kind: Kind, testbed: &ServerEnvironment, for_capacity: bool) -> anyhow::Result<Self> {
         let directory = testbed.directory.join(kind.name());
-        // Each start has an empty PostgreSQL.
-        if kind.uses_postgres() && directory.exists() {
+        // Each run of real use begins with an empty store.
+        if kind.is_for_real_use() && directory.exists() {
             std::fs::remove_dir_all(&directory)?;
         }
         let fresh = !directory.exists();

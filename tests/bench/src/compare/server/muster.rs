@@ -30,6 +30,7 @@ pub(super) fn start(
 ) -> anyhow::Result<Server> {
     let url = database.map(|database| format!("postgres://muster@{}/postgres", database.address));
     let mut settings = match kind {
+        _ if testbed.has_all_cores => vec![ADDRESS_LIMITS],
         _ if kind.is_for_real_use() => vec![ADDRESS_LIMITS, ONE_WORKER],
         Kind::MusterMam => vec![WORK],
         _ => vec![WORK, ("MUSTER_ARCHIVE__DEFAULT", "never")],

@@ -101,6 +101,14 @@ impl<'a> Devices<'a> {
         self.start(id, script, clients);
     }
 
+    /// Drops the connection of an online device, and starts a script after it has resumed its session.
+    pub(super) fn resume(&mut self, id: ClientId, script: Script, clients: &mut Clients) {
+        self.devices[id].is_online = false;
+        self.devices[id].broken_at = Some(clients.now());
+        self.status.connected -= 1;
+        self.start(id, script, clients);
+    }
+
     fn connect(&self, id: ClientId, clients: &mut Clients) {
         let device = &self.devices[id];
         let ticket = device.session.resume_state(clients.received(id));

@@ -4,6 +4,7 @@
 pub mod capacity;
 mod devices;
 mod ledger;
+pub mod sizing;
 
 use std::time::Duration;
 
