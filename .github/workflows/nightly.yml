@@ -1,4 +1,4 @@
-# Plays new seeds, and the long tests that ci.yml leaves out. tests/tidy/builds.rs names those that fit no hosted runner.
+# Plays new seeds, checks the counts of single operations, and runs the long tests that ci.yml leaves out. tests/tidy/builds.rs names those that fit no hosted runner.
 name: Nightly
 
 on:
@@ -26,6 +26,24 @@ jobs:
       - run: rustup update stable
       # Each run begins at another seed. A failure names its seed, which `make simulate SEED=n` replays.
       - run: make simulate SITES=${{ matrix.sites }} SEEDS=${{ matrix.seeds }} FIRST=$((GITHUB_RUN_NUMBER * 100000))
+
+  counts:
+    name: instructions and memory
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The baseline of instructions belongs to the compiler and the libraries of this image.
+    container:
+      image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
+      options: --init
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false }
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+        with:
+          node-version: 20
+      - run: make bench-counts
 
   long:
     name: ${{ matrix.test }}

@@ -23,6 +23,8 @@ fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     match name {
         "instructions" => (5 * baseline + idle) / 100,
         "allocations" | "link bytes" => (10 * baseline + idle) / 100,
+        // The hundreds of frames of a full login depend on the order of its answers.
+        "frames" if baseline > 100 => baseline / 10,
         _ => 0,
     }
 }

@@ -11,11 +11,12 @@ use muster_testbed::phones::stanzas;
 use tokio::time::sleep;
 
 use super::meter::Meter;
-use super::phones::{Devices, USERS, play};
+use super::phones::{Devices, play};
 use super::{Instruments, on_cluster};
 use crate::fault::FaultTargets;
 
 const NODES: usize = 3;
+const USERS: usize = 200;
 /// After this time, an account without clients has left memory together with its idempotency keys.
 const UNLOADED: Duration = Duration::from_secs(720);
 /// After this time, the delayed work of a login has ended.
@@ -50,7 +51,7 @@ async fn measure_groups(
     add_sleepers(&scene, USERS).await;
     let second = heap();
 
-    let devices = Rc::new(Devices::prepare(scene.clone(), 2 * USERS).await);
+    let devices = Rc::new(Devices::prepare(scene.clone(), 2 * USERS, USERS).await);
     sleep(UNLOADED).await;
     devices.log_in().await;
     sleep(QUIET).await;
@@ -64,7 +65,7 @@ async fn measure_groups(
 
 /// Each phone of a new group registers for push notifications, joins its rooms and ends its session.
 async fn add_sleepers(scene: &FaultTargets, first: usize) {
-    let devices = Devices::prepare(scene.clone(), first).await;
+    let devices = Devices::prepare(scene.clone(), first, USERS).await;
     for device in (0..USERS).map(phone) {
         let script = stanzas::register_for_push(&devices.population, device, "mantua.lit");
         play(&devices.connect(device).await, script).await;

@@ -8,15 +8,19 @@ mod phones;
 mod rules;
 mod users;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use muster_actors::storage;
 use muster_cluster::Limits;
+use muster_testbed::phones::population::MEMBERS;
 use tokio::time::sleep;
 
 use self::meter::Meter;
 pub use self::meter::{Counts, Instruments};
+use self::phones::Devices;
 use self::users::Users;
 use crate::fault::FaultTargets;
 use crate::nodes::{NodeConfig, Nodes};
@@ -47,7 +51,29 @@ pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measure
     };
     // A message costs least on one node, so the rules have their largest share there.
     let with_rules = on_cluster(seed, 1, instruments.clone(), rules::measure);
-    [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).chain(with_rules).collect()
+    let full_login = on_cluster(seed, 3, instruments.clone(), measure_full_login);
+
+    let mut all: BTreeMap<_, _> = [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).collect();
+    all.extend(with_rules);
+    all.insert("3 nodes, full login".to_owned(), full_login);
+    all
+}
+
+/// A desktop ends its session and logs in again. It has 18 contacts with keys and avatars, five rooms of 20 users, and six archives.
+async fn measure_full_login(scene: FaultTargets, meter: Meter) -> Measurement {
+    let devices = Rc::new(Devices::prepare(scene, 0, MEMBERS).await);
+    devices.log_in().await;
+    devices.fill_archives(WINDOWS).await;
+    sleep(2 * SETTLE).await;
+
+    let idle = meter.median("idle-full", WINDOWS, async |_| ()).await;
+    let connected = RefCell::new(Vec::new());
+    let log_in = async |user| {
+        let client = devices.log_in_again(user).await;
+        connected.borrow_mut().push(client);
+    };
+    let counts = meter.median("full-login", WINDOWS, log_in).await;
+    Measurement { counts: meter::subtract(&counts, &idle), idle }
 }
 
 async fn measure_operations(scene: FaultTargets, meter: Meter) -> Vec<(&'static str, Measurement)> {

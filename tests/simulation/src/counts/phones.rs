@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use muster_actors::storage::Batch;
 use muster_testbed::client::{Accounts, ClientId};
-use muster_testbed::phones::population::{Population, desktop, phone};
+use muster_testbed::phones::population::{Population, ROOMS, desktop, phone};
 use muster_testbed::phones::stanzas::{self, Action, Script};
 use tokio::time::sleep;
 
-use super::users;
 use crate::client::connection::DOMAIN;
 use crate::fault::FaultTargets;
 use crate::parser::Element;
 use crate::runner;
 use crate::sites::User;
 
-pub(super) const USERS: usize = 200;
 /// The devices that log in at the same time.
 const CONCURRENCY: usize = 4;
 /// The time in which the stanzas of the last login reach the phones.
 const DELIVERY_TIME: Duration = Duration::from_millis(83);
+/// The messages that a login requests from each archive.
+const PAGE_MESSAGES: usize = 20;
 const ENABLE: &str = "<enable xmlns='urn:xmpp:sm:3' resume='true'/>";
 
 /// Answers the requests of the server.
@@ -67,21 +67,21 @@ pub(super) struct Devices {
 }
 
 impl Devices {
-    /// Creates the accounts from the number `first` on, with their contacts, keys and rooms. No client stays connected.
-    pub(super) async fn prepare(scene: FaultTargets, first: usize) -> Self {
+    /// Creates `users` accounts from the number `first` on, with their contacts, keys and rooms. No client stays connected.
+    pub(super) async fn prepare(scene: FaultTargets, first: usize, users: usize) -> Self {
         let accounts = Accounts { domain: DOMAIN.into(), first, ..Accounts::default() };
-        let population = Population::new(accounts, format!("conference.{DOMAIN}"), USERS)
+        let population = Population::new(accounts, format!("conference.{DOMAIN}"), users)
             .expect("the users fill their rooms");
         let name = |user: usize| population.accounts.account(user).name;
-        for user in 0..USERS {
+        for user in 0..users {
             let mut writes = vec![runner::account(&population.accounts.bare(user))];
             let earlier = population.contacts(user).into_iter().filter(|other| *other < user);
-            writes.extend(earlier.flat_map(|other| users::contacts(&name(user), &name(other))));
+            writes.extend(earlier.flat_map(|other| super::users::contacts(&name(user), &name(other))));
             scene.store.put(Batch::unfenced(writes)).await;
         }
-        let clients = (0..2 * USERS).map(|_| OnceCell::new()).collect();
+        let clients = (0..2 * users).map(|_| OnceCell::new()).collect();
         let devices = Self { scene, population, clients, logins: Cell::new(0) };
-        for device in (0..USERS).map(phone) {
+        for device in (0..users).map(phone) {
             play(&devices.connect(device).await, stanzas::first_use(&devices.population, device)).await;
         }
         devices
@@ -107,7 +107,7 @@ impl Devices {
             task.await.expect("the logins succeed");
         }
         self.wake_phones().await;
-        for device in 0..2 * USERS {
+        for device in 0..2 * self.population.users {
             for contact in self.population.contacts(device / 2) {
                 let from = format!("from='{}", self.population.accounts.bare(contact));
                 self.client(device).expect_all(&[&from, "<presence"]).await;
@@ -118,18 +118,50 @@ impl Devices {
     }
 
     async fn log_in_remaining(self: Rc<Self>) {
-        while self.logins.get() < 2 * USERS {
+        while self.logins.get() < 2 * self.population.users {
             let number = self.logins.replace(self.logins.get() + 1);
-            let device = if number < USERS { phone(number) } else { desktop(number - USERS) };
+            let device = if number < self.population.users {
+                phone(number)
+            } else {
+                desktop(number - self.population.users)
+            };
             let client = self.connect(device).await;
             play(self.clients[device].get_or_init(|| client), stanzas::login(&self.population, device)).await;
         }
     }
 
+    /// Fills a page of each room's archive, and of the archives of the first `users` users.
+    pub(super) async fn fill_archives(&self, users: usize) {
+        let population = &self.population;
+        for number in 0..PAGE_MESSAGES {
+            let sender = self.client(desktop(users + number % (population.users - users)));
+            for room in 0..population.rooms.len() {
+                sender.send(&stanzas::groupchat(&population.room(room), number));
+            }
+            for user in 0..users {
+                sender.send(&stanzas::chat(&population.accounts.bare(user), number));
+            }
+            sleep(DELIVERY_TIME).await;
+        }
+    }
+
+    /// The desktop of a user ends its session, and logs in again. Returns the new client.
+    pub(super) async fn log_in_again(&self, user: usize) -> User {
+        let device = desktop(user);
+        self.client(device).send("</stream:stream>");
+        sleep(DELIVERY_TIME).await;
+
+        let client = self.connect(device).await;
+        play(&client, stanzas::login(&self.population, device)).await;
+        let results = client.take().into_iter().filter(|element| element.xml.contains("<forwarded")).count();
+        assert_eq!(results, (ROOMS + 1) * PAGE_MESSAGES, "the login has read a full page of each archive");
+        client
+    }
+
     /// The phones get the stanzas that were held back for them.
     async fn wake_phones(&self) {
         sleep(DELIVERY_TIME).await;
-        for device in (0..USERS).map(phone) {
+        for device in (0..self.population.users).map(phone) {
             play(self.client(device), stanzas::wake(&self.population, device)).await;
         }
     }
