@@ -6,7 +6,7 @@
 //! |---|---|
 //! | the first message or IQ after a pause | in the same write |
 //! | further ones | within a second, because a push notification follows if the client does not answer |
-//! | presence, a chat state or a notification | with a later request, or after 30 seconds |
+//! | presence, a chat state or a headline without a body | with a later request, or after 30 seconds |
 
 use std::time::Duration;
 
@@ -40,6 +40,9 @@ bitflags::bitflags! {
 }
 
 /// Whether a stanza for a client causes no push notification, and is discarded if its session ends.
+///
+/// [`ends_with_session`](muster_proto::sm_queue::ends_with_session) also includes room messages, which can cause a push notification.
+/// It includes IQ results and archive results too, whose acknowledgements let a login continue.
 fn is_transient(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Presence(_) => true,
@@ -65,7 +68,7 @@ impl Socket {
 
         // Other servers and components get steady traffic, so one request for many stanzas is cheaper.
         if is_client && !self.ack_requests.contains(AckRequests::TIMER) {
-            self.request_ack(ctx);
+            self.write_ack_request(ctx);
         } else {
             self.ack_requests.insert(AckRequests::DUE);
         }
@@ -82,7 +85,7 @@ impl Socket {
         later(ctx, delay, |socket, ctx| {
             socket.ack_requests.remove(AckRequests::TIMER);
             if socket.ack_requests.contains(AckRequests::DUE) {
-                socket.request_ack(ctx);
+                socket.write_ack_request(ctx);
                 socket.wake();
             }
         });
@@ -96,13 +99,13 @@ impl Socket {
 
         later(ctx, TRANSIENT_DELAY, |socket, ctx| {
             socket.ack_requests.remove(AckRequests::TRANSIENT_TIMER);
-            socket.request_ack(ctx);
+            socket.write_ack_request(ctx);
             socket.wake();
         });
     }
 
     /// Writes a request, if a stanza was written since the last one.
-    fn request_ack(&mut self, ctx: &mut Context<Self>) {
+    fn write_ack_request(&mut self, ctx: &mut Context<Self>) {
         self.ack_requests.remove(AckRequests::DUE);
         self.ack_requests.set(AckRequests::QUIET, self.stream.needs_ack_request());
         self.feed(Input::Timeout(Timeout::Ack), ctx);

@@ -1,4 +1,4 @@
-//! Counts the work of the nodes for one login, chat message, room message and presence. See `docs/performance.md`.
+//! Counts the work of the nodes for one login, full login, chat message, room message and presence. See `docs/performance.md`.
 //!
 //! Each operation runs alone in a window of virtual time. Its count is the median of several windows, less the median of idle windows.
 
