@@ -515,7 +515,8 @@ impl ArchiveQuery {
     /// The entry as the requester gets it. Most messages need no change, and so no tree.
     fn entry_for_reader<M: Archiving>(&self, id: u64, xml: Vec<u8>, machine: &M, env: &Env<'_>) -> Entry {
         let is_unchanged = Serialized::check(&xml).is_some_and(|message| {
-            !machine.may_redact(message, env) && !imported::may_be_marked(id, message, machine.archive_owner())
+            !machine.may_redact(message, env)
+                && !imported::may_be_marked(id, message, machine.archive_owner())
         });
         if is_unchanged {
             return Entry { id: id.to_string(), at: time_of(id), message: xml };

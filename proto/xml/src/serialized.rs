@@ -55,8 +55,10 @@ mod tests {
         assert!(passes("<p:a xmlns:p='urn:p' xmlns=''><b/></p:a>"));
 
         let without_namespace = ["<a/>", "<p:a xmlns:p='urn:p'><b/></p:a>", "<a xmlns='urn:a'><p:b/></a>"];
-        let not_one_element = ["", "<a xmlns='urn:a'>", "<a xmlns='urn:a'/><b/>", "<a xmlns='urn:a'/></item>"];
-        let damaged = ["<a xmlns='urn:a'>&x;</a>", "<a xmlns='urn:a'>\u{1}</a>", "<a xmlns='urn:a'><b></a></b>"];
+        let not_one_element =
+            ["", "<a xmlns='urn:a'>", "<a xmlns='urn:a'/><b/>", "<a xmlns='urn:a'/></item>"];
+        let damaged =
+            ["<a xmlns='urn:a'>&x;</a>", "<a xmlns='urn:a'>\u{1}</a>", "<a xmlns='urn:a'><b></a></b>"];
         for xml in [&without_namespace[..], &not_one_element, &damaged].concat() {
             assert!(!passes(xml), "{xml}");
         }
