@@ -55,15 +55,30 @@ impl ClientInput {
     }
 }
 
-/// The stanza in an input, if it has one.
+/// The stanza in an input, if it has one. The last stanza of a bundle stands for all.
 pub fn stanza(input: &Input) -> Option<&Stanza> {
     match input {
         Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
         Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        Input::Bundle(stanzas) => stanzas.last(),
         Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
         Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
         Input::GroupsChanged | Input::Repair(_) | Input::Outbox(_) | Input::Undelivered(_) => None,
     }
+}
+
+/// The stanzas of an input that another entity has routed. Other inputs have none.
+pub fn routed(input: &Input) -> &[Stanza] {
+    match input {
+        Input::Stanza(stanza) => std::slice::from_ref(stanza),
+        Input::Bundle(stanzas) => stanzas,
+        _ => &[],
+    }
+}
+
+/// Whether the input has routed stanzas that [must be delivered](must_be_delivered).
+pub fn is_owed(input: &Input) -> bool {
+    routed(input).last().is_some_and(must_be_delivered)
 }
 
 /// As [`stanza`], for a change.
@@ -102,7 +117,11 @@ pub fn is_groupchat(input: &Input) -> bool {
 
 /// Whether the input can have an effect on an account after its sessions have ended. The answers to a login have none.
 pub fn outlasts_sessions(input: &Input) -> bool {
-    let Input::Stanza(stanza) = input else { return true };
+    let stanzas = routed(input);
+    stanzas.is_empty() || stanzas.iter().any(has_lasting_effect)
+}
+
+fn has_lasting_effect(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Presence(PresenceType::Available | PresenceType::Probe) => false,
         Kind::Presence(PresenceType::Unavailable) => classify(stanza).is_self_presence(),
@@ -142,6 +161,7 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
         Input::Stanza(stanza)
         | Input::Client { stanza, .. }
         | Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Fingerprint::of_stanza(address, stanza),
+        Input::Bundle(stanzas) => Fingerprint::of_event(address, stanzas),
         Input::Login { request, .. } => Fingerprint::of_event(address, request),
         Input::SmEvent { sid, event, .. } => Fingerprint::of_event(address, &(sid, event)),
         Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),

@@ -23,6 +23,7 @@ use muster_proto::write_queue::QueueState;
 
 use super::printable;
 use super::trace::{EventBuffer, TraceDirection, TraceEvent, TraceOutcome, Tracer};
+use crate::delivery::input;
 use crate::runtime::clock::now;
 
 /// A connection of an entity.
@@ -142,7 +143,7 @@ impl Observation {
         if stanza.is_some_and(|stanza| !observation.is_traced(stanza)) {
             return None;
         }
-        if let Some(Input::Stanza(stanza)) = input {
+        if let Some(stanza) = input.and_then(|input| input::routed(input).last()) {
             observation.expects_delivery = is_message(stanza);
             if is_blocked(stanza) {
                 observation.add(

@@ -28,6 +28,7 @@ use crate::delivery::input::is_response;
 use crate::delivery::tracker::{Item, PendingEffects, fanouts_of, is_long};
 use crate::message::body::AnyMachine;
 use crate::overload::backpressure;
+use crate::router::bundles::Bundler;
 use crate::runtime::mailbox::later;
 use crate::runtime::sabotage;
 use crate::storage::Retry;
@@ -135,6 +136,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut names = EffectNumbering::default();
         let is_first_response = !delivery.has_responded;
         delivery.has_responded |= effects.iter().any(|it| matches!(it, Effect::Route(it) if is_response(it)));
+        let mut bundler = Bundler::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
             if let Effect::Socket(socket, message) = effect {
@@ -150,17 +152,25 @@ impl<M: EntityKind> EntityActor<M> {
             let source = names.next(self.name_hash, effect_delivery, Item::receiver_of(&effect));
             match effect {
                 Effect::Route(stanza) if own.is_none() && is_response(&stanza) => {
-                    self.context.route(stanza, delivery.for_response(source, is_first_response));
+                    bundler.route(&self.context, stanza, delivery.for_response(source, is_first_response));
                 }
                 // This is the only effect, so it takes over the responsibility.
                 Effect::Route(stanza) if own.is_none() && effects.as_slice().is_empty() => {
-                    return self.context.route(stanza, delivery.into_effect(source));
+                    bundler.route(&self.context, stanza, delivery.into_effect(source));
+                    return bundler.flush(&self.context);
+                }
+                Effect::Route(stanza) => {
+                    bundler.route(&self.context, stanza, effect_delivery.for_effect(source))
                 }
                 effect => {
+                    if Item::receiver_of(&effect).is_some() {
+                        bundler.flush(&self.context);
+                    }
                     self.perform(effect, effect_delivery.for_effect(source), &delivery, &mut writes, ctx)
                 }
             }
         }
+        bundler.flush(&self.context);
         fanouts.into_iter().chain(own).for_each(|own| own.completion.settle());
         delivery.completion.settle();
     }
@@ -349,6 +359,7 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.key = delivery.key.map(|key| key.repeated(at));
             let mut names = EffectNumbering::default();
             let mut fanouts = None;
+            let mut bundler = Bundler::default();
             let step = Rc::new(number);
             for (index, item) in items.into_iter().enumerate() {
                 let parent = match &item {
@@ -361,11 +372,14 @@ impl<M: EntityKind> EntityActor<M> {
                     parent.for_effect(names.next(self.name_hash, &delivery, item.receiver()));
                 let fingerprint = self.effect_fingerprint(&item, (number, index));
                 let _in_progress = context.quarantine.record(fingerprint);
+                if item.receiver().is_some() && !matches!(item, Item::Route(_)) {
+                    bundler.flush(&context);
+                }
                 match item {
                     _ if context.quarantine.contains(fingerprint) => {
                         self.refuse_effect(&item, effect_delivery)
                     }
-                    Item::Route(stanza) => self.context.route(stanza, effect_delivery),
+                    Item::Route(stanza) => bundler.route(&context, stanza, effect_delivery),
                     Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
                     Item::LongFanout(..) | Item::Request(_) => effect_delivery.completion.settle(),
                     Item::Response(socket, key, stanza) => {
@@ -382,6 +396,7 @@ impl<M: EntityKind> EntityActor<M> {
                     }
                 }
             }
+            bundler.flush(&context);
             fanouts.into_iter().chain([delivery]).for_each(|it| it.completion.settle());
         }
         let writes = self.replayed_writes();

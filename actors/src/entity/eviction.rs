@@ -49,7 +49,9 @@ impl<M: EntityKind> EntityActor<M> {
                 self.report_left();
             }
             // The window of a connection bounds the inputs of its client.
-            Call::Input(input @ Input::Stanza(_), delivery) if eviction.calls.len() >= MUST_DELIVER_MAX => {
+            Call::Input(input @ (Input::Stanza(_) | Input::Bundle(_)), delivery)
+                if eviction.calls.len() >= MUST_DELIVER_MAX =>
+            {
                 self.context.refuse(input, Condition::ResourceConstraint, delivery);
             }
             call => eviction.calls.push(call),

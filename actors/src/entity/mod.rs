@@ -288,8 +288,8 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Returns the input, unless this entity must refuse it now.
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
-        let is_owed = || matches!(&input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
-        let held_max = || if !M::FANS_OUT && is_owed() { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
+        let held_max =
+            || if !M::FANS_OUT && input::is_owed(&input) { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
         let condition = if input::is_loss(&input) {
             return self.check_quarantine(input, delivery);
         } else if self.context.panic_guard.is_over_budget(self.address.as_str()) {

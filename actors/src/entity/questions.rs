@@ -65,7 +65,9 @@ fn queue_of(input: &Input, delivery: &DeliveryContext) -> Option<u64> {
     match input {
         // An entity stores only the id of the last entry from each partition of another site.
         _ if delivery.arrival.is_some() => delivery.arrival.as_ref().map(|it| it.cursor.producer),
-        Input::Stanza(stanza) => Some(hash64(stanza.from.as_ref()?.as_bare_str().as_bytes())),
+        Input::Stanza(_) | Input::Bundle(_) => {
+            Some(hash64(input::stanza(input)?.from.as_ref()?.as_bare_str().as_bytes()))
+        }
         Input::Login { .. }
         | Input::Client { .. }
         | Input::SmEvent { .. }

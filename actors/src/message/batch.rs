@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeMessage, RoutedMessage};
 use crate::delivery::completion::IdempotencyKey;
+use crate::delivery::input;
 use crate::kinds::{EntityKind, KindId};
 
 /// The acknowledgements that are due on a link.
@@ -85,7 +86,8 @@ pub struct Batch {
     outputs: Vec<Output>,
     /// The epoch of the sender's view, and the receiver of `stanzas`.
     entity: Option<(Epoch, KindId, BareJid)>,
-    stanzas: Vec<(Option<IdempotencyKey>, Stanza)>,
+    /// Single stanzas and bundles.
+    stanzas: Vec<(Option<IdempotencyKey>, Input)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -127,10 +129,10 @@ impl Batch {
             NodeMessage::Socket { message, .. } => stanza_of(message).map(|stanza| stanza.bytes()),
             NodeMessage::Delivery {
                 first_epoch: None,
-                routed: RoutedMessage::Input(_, _, Input::Stanza(stanza)),
+                routed: RoutedMessage::Input(_, _, input @ (Input::Stanza(_) | Input::Bundle(_))),
                 arrival: None,
                 ..
-            } => Some(stanza.bytes()),
+            } => Some(input::routed(input).iter().map(Stanza::bytes).sum()),
             _ => None,
         }
     }
@@ -154,12 +156,12 @@ impl Batch {
                 number,
                 key,
                 first_epoch: None,
-                routed: RoutedMessage::Input(kind, address, Input::Stanza(stanza)),
+                routed: RoutedMessage::Input(kind, address, input @ (Input::Stanza(_) | Input::Bundle(_))),
                 arrival: None,
             } if self.sockets.is_empty() && is_for(epoch, kind, &address) => {
                 self.entity = Some((epoch, kind, address));
                 self.numbers.push(number);
-                self.stanzas.push((key, stanza));
+                self.stanzas.push((key, input));
                 None
             }
             message => Some(message),
@@ -205,9 +207,9 @@ impl Batch {
             take(NodeMessage::Socket { socket: *self.sockets.get(socket)?, message });
         }
         let entities = std::iter::repeat_n(self.entity.take(), self.stanzas.len());
-        for (index, ((key, stanza), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
+        for (index, ((key, input), entity)) in self.stanzas.drain(..).zip(entities).enumerate() {
             let ((epoch, kind, address), number) = (entity?, *self.numbers.get(index)?);
-            let routed = RoutedMessage::Input(kind, address, Input::Stanza(stanza));
+            let routed = RoutedMessage::Input(kind, address, input);
             take(NodeMessage::Delivery { epoch, number, key, first_epoch: None, routed, arrival: None });
         }
         Some(())

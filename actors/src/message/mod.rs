@@ -359,18 +359,17 @@ impl RoutedMessage {
     /// Whether a client usually waits for the confirmation. Otherwise only the tracker of the sending entity does.
     pub(crate) fn is_awaited(&self, options: &Options) -> bool {
         match self {
-            Self::Input(_, _, Input::Stanza(stanza)) => {
+            Self::Input(_, _, input) => input::routed(input).last().is_none_or(|stanza| {
                 stanza.kind == Kind::Message(MessageType::Groupchat) || !is_broadcast(stanza, options)
-            }
-            Self::Input(..) => true,
+            }),
             Self::Fanout(stanza, _) => !is_broadcast(stanza, options),
         }
     }
 
     pub(crate) fn stanza(&self) -> Option<&Stanza> {
         match self {
-            Self::Input(_, _, Input::Stanza(stanza)) | Self::Fanout(stanza, _) => Some(stanza),
-            Self::Input(..) => None,
+            Self::Input(_, _, input) => input::routed(input).last(),
+            Self::Fanout(stanza, _) => Some(stanza),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Routes stanzas and calls to the owners of their addresses, on this node or another. The router is a shared handle,
 //! not an actor.
 
+pub(crate) mod bundles;
 mod deliveries;
 pub mod entity_requests;
 mod refusals;
@@ -318,7 +319,11 @@ impl NodeContext {
                 );
             }
             // This node keeps these until the owner confirms them.
-            Input::Stanza(_) | Input::Order(_) | Input::Outbox(_) | Input::Closed { .. } => {
+            Input::Stanza(_)
+            | Input::Bundle(_)
+            | Input::Order(_)
+            | Input::Outbox(_)
+            | Input::Closed { .. } => {
                 return match self.deliver_or_refuse(
                     owner,
                     table,

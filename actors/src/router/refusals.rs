@@ -83,6 +83,11 @@ impl NodeContext {
             Input::Stanza(stanza) | Input::Undelivered(stanza) => {
                 self.route_error(&stanza, condition, delivery)
             }
+            Input::Bundle(stanzas) => {
+                if let Some(last) = stanzas.last() {
+                    self.route_error(last, condition, delivery);
+                }
+            }
             Input::Order(Order::Partition(message)) => {
                 if let PartitionMessage::Relay(_, _, stanza) = *message {
                     self.route_error(&stanza, condition, delivery);

@@ -160,6 +160,19 @@ impl Shard {
         self.actors.lock()
     }
 
+    /// The decision that applies to each of the stanzas. `None`: the entity gets them.
+    fn decide_all(
+        &self,
+        account: (Slot, &BareJid),
+        entity: Option<&RunningEntity>,
+        stanzas: &[Stanza],
+        options: &Options,
+    ) -> Option<Unloaded> {
+        let mut decisions = stanzas.iter().map(|stanza| self.decide(account, entity, stanza, options));
+        let first = decisions.next()??;
+        decisions.all(|decision| decision.as_ref() == Some(&first)).then_some(first)
+    }
+
     /// Decides for a stanza to an account, which can have this entity. `None`: the entity gets the stanza.
     fn decide(
         &self,
@@ -230,10 +243,10 @@ impl EntityRegistry {
         }
         let bound = match (&call, checks) {
             // The window of a connection bounds its stanzas.
-            (Call::Input(input @ Input::Stanza(stanza), _), Some((_, outage))) => {
+            (Call::Input(input @ (Input::Stanza(_) | Input::Bundle(_)), _), Some((_, outage))) => {
                 let bound = match self.kind.fans_out && input::is_groupchat(input) {
                     true => GROUPCHAT_MAILBOX_MAX,
-                    false if input::must_be_delivered(stanza) => MAILBOX_MAX + MUST_DELIVER_MAX,
+                    false if input::is_owed(input) => MAILBOX_MAX + MUST_DELIVER_MAX,
                     false => MAILBOX_MAX,
                 };
                 if outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
@@ -243,11 +256,11 @@ impl EntityRegistry {
         };
         let entity = actors.get_mut(address).filter(|it| it.is_alive());
         // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
-        if let Call::Input(Input::Stanza(stanza), _) = &call
+        if let Call::Input(input, _) = &call
             && let Some((options, _)) = checks
             && self.kind.id == Session::ID
             && let Some(Unloaded::Skip(answer)) =
-                shard.decide((slot, address), entity.as_deref(), stanza, options)
+                shard.decide_all((slot, address), entity.as_deref(), input::routed(input), options)
             && let Call::Input(_, delivery) = call
         {
             return Err(Undelivered::Skipped(answer, delivery));

@@ -212,7 +212,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Input::Order(order) => P::handle_order(self, order, step),
             Input::Undelivered(stanza) => P::send(self, stanza, step),
             Input::AddressesLost(_) | Input::GroupsChanged | Input::Shutdown => {}
-            Input::Repair(_) | Input::Outbox(_) => {}
+            Input::Repair(_) | Input::Outbox(_) | Input::Bundle(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {
             self.expire(sid, step);

@@ -62,6 +62,8 @@ pub enum Input {
     Order(Order),
     /// An input for the outbox of a log to another site.
     Outbox(Box<crate::site::outbox::Input>),
+    /// The stanzas of one answer, from one account or room to one client of this account. The client gets all of them or none.
+    Bundle(Vec<Stanza>),
     /// All connections of this node are lost.
     #[serde(skip)]
     NodeLost(Incarnation),

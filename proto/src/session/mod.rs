@@ -273,6 +273,11 @@ impl Machine for Session {
             Input::Closed { socket, resumable } => self.closed(socket, resumable, step),
             Input::Stanza(stanza) if self.is_check_request(&stanza) => self.check_sleeping_devices(step),
             Input::Stanza(stanza) => self.receive_or_hold(stanza, step),
+            Input::Bundle(stanzas) => {
+                for stanza in stanzas {
+                    self.receive(stanza, step);
+                }
+            }
             Input::Undelivered(stanza) => self
                 .redeliver(vec![UnackedStanza { stanza, at: step.now, copy_group: 0, offline_id: 0 }], step),
             Input::GroupsChanged => self.follow_groups(step),

@@ -3,6 +3,7 @@
 mod ack_requests;
 mod acknowledgements;
 mod added_kind;
+mod bundles;
 mod closing;
 mod components;
 mod crowds;

@@ -427,8 +427,9 @@ impl EffectNumbering {
         // A socket also repeats requests if the target of a handover dies. That is no failover of the entity.
         let has_unique_key =
             delivery.replies == 0 || is_response(stanza) || stanza.facts.contains(Facts::RESULT);
-        // Each owner passes a repeated response on, also after a handover.
-        let is_passed_on = is_first_routed_step(delivery) && is_response(stanza);
+        // Each owner passes a repeated response on, also after a handover. The results of an archive arrive in one input with their response.
+        let is_passed_on =
+            is_first_routed_step(delivery) && (is_response(stanza) || stanza.facts.contains(Facts::RESULT));
         let is_repeated = is_passed_on || delivery.is_request && delivery.is_repeated && has_unique_key;
         Some(key.for_socket(if is_repeated { StanzaKey::REPEATED } else { failovers }))
     }

@@ -12,7 +12,7 @@ use jid::BareJid;
 use muster_cluster::handover::{Action, Conditions, Handover, Route};
 use muster_cluster::map::HashSet;
 use muster_cluster::{Epoch, Incarnation, Role, Slot};
-use muster_proto::machine::{Input, LostAddresses};
+use muster_proto::machine::LostAddresses;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -208,8 +208,7 @@ impl Handovers {
         }
 
         // A call of an older view can have had its effect, so it must get no error. The queue of its sender bounds such calls.
-        let is_owed = matches!(input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
-        let parked_max = if is_owed { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
+        let parked_max = if input::is_owed(input) { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
         if first_epoch >= epoch && moving.parked.count() >= parked_max {
             return ParkResult::Full(call);
         }

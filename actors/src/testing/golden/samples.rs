@@ -442,6 +442,7 @@ pub(super) fn mails() -> Vec<Input> {
         Input::Order(Order::Remove),
         Input::Outbox(Box::new(super::site_logs::append())),
         Input::Reattach { sid: SessionId(1), socket: SOCKET, last_written: Some(3) },
+        Input::Bundle(vec![presence(), message()]),
     ]);
     mails
 }
