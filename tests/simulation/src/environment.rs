@@ -31,6 +31,8 @@ thread_local! {
     static SKIPPED_CLUSTER_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// Chooses the values that replace time limits. `None`: the limits have their real values.
     static LIMITS_SEED: Cell<Option<u64>> = const { Cell::new(None) };
+    /// Whether nodes skip sequence numbers, so that the windows of receivers overflow often.
+    static SKIPS_NUMBERS: Cell<bool> = const { Cell::new(true) };
     /// The errors of single wall clocks, in seconds.
     static ERRORS: RefCell<BTreeMap<HostId, i64>> = const { RefCell::new(BTreeMap::new()) };
     /// The messages between nodes, if this history counts them.
@@ -67,12 +69,18 @@ pub fn shorten_time_limits(seed: Option<u64>) {
     LIMITS_SEED.set(seed);
 }
 
+/// Nodes number their messages as real ones do. Skipped numbers take memory at their receivers, which would distort a measurement.
+pub fn skip_no_numbers() {
+    SKIPS_NUMBERS.set(false);
+}
+
 /// Resets the clocks and the time limits for a new history on this thread.
 pub fn begin() {
     SKIPPED.set(Duration::ZERO);
     SKIPPED_CLUSTER_TIME.set(Duration::ZERO);
     ERRORS.with_borrow_mut(BTreeMap::clear);
     LIMITS_SEED.set(None);
+    SKIPS_NUMBERS.set(true);
     RECEIVED.set(None);
 }
 
@@ -201,7 +209,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn sequence_step(&self) -> u32 {
-        *self.rng.lock().pick(&[1, 1, 30, 100])
+        if SKIPS_NUMBERS.get() { *self.rng.lock().pick(&[1, 1, 30, 100]) } else { 1 }
     }
 
     fn time_limit(&self, limit: Duration) -> Duration {

@@ -116,6 +116,7 @@ fn on_cluster<F: Future + 'static>(
         // Nodes combine frames that are ready at the same time. So random delays would change their number.
         network.remove_jitter();
         store.remove_jitter();
+        crate::environment::skip_no_numbers();
         let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
         let scene = FaultTargets { nodes, network, store, history };
         clusters.borrow_mut().push(scene.nodes.clone());
