@@ -18,10 +18,10 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.json");
 
-/// The deviation that a count may have in either direction. One percent of the idle work covers one more periodic task in a window.
+/// The deviation that a count may have in either direction. A small part of the idle work covers one more periodic task in a window.
 fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
     match name {
-        "instructions" => (5 * baseline + idle) / 100,
+        "instructions" => baseline / 20 + idle / 200,
         "allocations" | "link bytes" => (10 * baseline + idle) / 100,
         // The hundreds of frames of a full login depend on the order of its answers.
         "frames" if baseline > 100 => baseline / 10,
