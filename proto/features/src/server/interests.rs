@@ -293,7 +293,8 @@ fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict
 
 /// The node of [`filtered_node`]. The usual event of a local contact is not parsed.
 fn filtered_name<'a>(cx: &Cx<'_, '_>, stanza: &'a Stanza) -> Option<Cow<'a, str>> {
-    let is_local = stanza.from.as_ref().is_some_and(|it| it.node().is_some() && !remote::is_remote(it, cx.step));
+    let is_local =
+        stanza.from.as_ref().is_some_and(|it| it.node().is_some() && !remote::is_remote(it, cx.step));
     if is_local
         && stanza.tags("headers").next().is_none()
         && let Some(node) = notify::node_of_items(stanza)
