@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: d65a13383c123cb811fbac5f78baa18e
+# k8s/generate has written this file and muster.toml. Checksum: c1d46d6b7801e1bad76b372218837655
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
