@@ -292,7 +292,7 @@ mod tests {
         let cases = all();
         let names: std::collections::BTreeSet<_> = cases.iter().map(|case| case.name).collect();
         assert_eq!(names.len(), cases.len());
-        let kinds = [Kind::Muster3, Kind::MusterMam, Kind::MusterDomains, Kind::MusterPostgres];
+        let kinds = [Kind::Muster3, Kind::MusterMam, Kind::MusterDomains, Kind::Muster3Postgres];
         assert!(cases.iter().all(|case| kinds.iter().any(|kind| case.is_for(*kind))));
     }
 }
