@@ -8,8 +8,21 @@ use muster_proto::datetime;
 use muster_runtime::escape;
 use serde_json::{Value, json};
 
+use super::texts::{self, Text};
 use super::{Input, Journal, records, require_intact, stamp};
 use crate::{Failure, output};
+
+/// What an export cannot contain, although all its records are verified. Its reader may not have the manual.
+const OMISSIONS: [&str; 6] = [
+    "Earlier messages that the user has read later: the history that a room sends on joining, and messages from archives. \
+     The export can lack them, so it does not prove that the user has never seen a message.",
+    "The time before the journal covered the user, and rooms whose membership is older or comes from a shared group.",
+    "The text of encrypted messages.",
+    "The content of files and calls. A message has only the link to a file.",
+    "Typing notices, presence, contact requests, IQs, publish-subscribe notifications, and reasons for kicks or destroyed \
+     rooms. Each can carry text.",
+    "The records of other sites, unless the command was given them.",
+];
 
 #[derive(Args)]
 pub(crate) struct Export {
@@ -87,10 +100,25 @@ impl Export {
         });
         records.sort_by_key(|record| record["at"].as_u64());
         let (start, end, problems) = (stamp(start), stamp(end), &report.problems);
-        let all = json!({ "journal": name, "user": user, "start": start, "end": end, "problems": problems, "records": records });
+        // The texts stay outside the records, whose hashes cover all their members.
+        let texts = BTreeMap::from_iter(records.iter().map(|it| (text(it, "hash"), texts::of_record(it))));
+        let all = json!({
+            "journal": name, "user": user, "start": start, "end": end, "problems": problems,
+            "omissions": OMISSIONS, "records": records, "texts": texts,
+        });
         output::print(&all, || say!("{}", if self.html { page(&all) } else { format!("{all:#}") }));
         require_intact(name, &report)
     }
+}
+
+/// One text of a message as HTML. Each text except a plain body has a label.
+fn paragraph(Text { element, language, text }: &Text) -> String {
+    let label = match language {
+        None if element == "body" => String::new(),
+        None => format!("<small>{}</small>", escape::html(element)),
+        Some(language) => format!("<small>{} ({})</small>", escape::html(element), escape::html(language)),
+    };
+    format!("<div>{label}{}</div>", escape::html(text))
 }
 
 /// The export as a page without scripts, links or further files.
@@ -99,14 +127,10 @@ fn page(export: &Value) -> String {
         escape::html(&Vec::from_iter(names.iter().filter_map(|name| value[name].as_str())).join("\n"))
     };
     let row = |it: &Value| {
-        let [event, from, to, body, xml] = [
-            &["event", "affiliation", "rule"][..],
-            &["sender", "user", "from"],
-            &["to", "room"],
-            &["body"],
-            &["xml"],
-        ]
-        .map(|names| html(it, names));
+        let [event, from, to, xml] =
+            [&["event", "affiliation", "rule"][..], &["sender", "user", "from"], &["to", "room"], &["xml"]]
+                .map(|names| html(it, names));
+        let body = String::from_iter(texts::of_record(it).iter().map(paragraph));
         let xml =
             if xml.is_empty() { xml } else { format!("<details><summary>XML</summary>{xml}</details>") };
         let (at, number) = (stamp(it["at"].as_u64().unwrap_or(0)), it["number"].as_u64().unwrap_or(0));
@@ -118,14 +142,17 @@ fn page(export: &Value) -> String {
     };
     let problem = |it| format!("<p><strong>Not verified: {}</strong>", escape::html(&output::text(it)));
     let problems = String::from_iter(output::elements(&export["problems"]).iter().map(problem));
+    let omissions = String::from_iter(OMISSIONS.map(|it| format!("<li>{it}")));
     let rows = Vec::from_iter(output::elements(&export["records"]).iter().map(row)).join("\n");
     let [journal, user, start, end] = ["journal", "user", "start", "end"].map(|name| html(export, &[name]));
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><title>{user}</title>\n\
          <meta http-equiv=Content-Security-Policy content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
          <style>body{{font:14px sans-serif}} table{{width:100%;table-layout:fixed;border-collapse:collapse}} th:nth-child(5){{width:30%}}\n\
+         small{{display:block;color:#555}} td div+div{{margin-top:6px}}\n\
          td,th{{border-top:1px solid #ccc;padding:6px;text-align:left;vertical-align:top;white-space:pre-wrap;overflow-wrap:anywhere}}</style>\n\
          <h1>{user}</h1><p>The records of the journal {journal} from {start} to {end}.{problems}\n\
+         <h2>What this export cannot contain</h2><ul>{omissions}</ul><h2>Records</h2>\n\
          <table><tr><th>Time<th>Event<th>From<th>To<th>Text<th>Record</tr>\n{rows}</table>"
     )
 }

@@ -2,6 +2,7 @@
 
 mod export;
 mod records;
+mod texts;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -308,6 +308,46 @@ fn the_built_in_receiver_keeps_records_for_an_export_that_shows_a_pause() {
 
 #[test]
 #[ignore = "slow: make test-all"]
+fn an_export_shows_every_text_of_a_message_and_says_what_it_lacks() {
+    const PAYLOAD: &str = "<body xml:lang='de'>Verkaufe &lt;alles&gt;</body><subject xml:lang='fr'>Vends</subject>\
+        <html xmlns='http://jabber.org/protocol/xhtml-im'><body xmlns='http://www.w3.org/1999/xhtml' xml:lang='en'>\
+        <p>Sell <a href='https://a.test/'>it</a> now</p><p>Hurry</p></body></html>\
+        <forwarded xmlns='urn:xmpp:forward:0'><message xmlns='jabber:client'><body>Quoted</body></message></forwarded>\
+        <x xmlns='jabber:x:conference' jid='hall@a.test' reason='Come'/><note xmlns='urn:example'>Unknown</note>\
+        <encrypted xmlns='urn:xmpp:omemo:2'><payload>AAAA</payload></encrypted>";
+    let api = Api::with("[[domain]]\nname = 'capulet.lit'\n[upload]\ndirectory = 'files'");
+    post(&api, "/webhooks", json!({ "name": "vault", "url": "files:", "journal": true, "addresses": ["*"] }));
+    post(&api, "/accounts", json!({ "jid": JULIET, "password": "secret" }));
+    post(&api, "/messages", json!({ "to": JULIET, "body": "Good morning", "payload": PAYLOAD }));
+    wait_for(&api, "waiting", json!(0));
+    let export = |options: &str| command(&api, &format!("export vault files: --user {JULIET}{options}")).1;
+
+    let all: Value = export("").parse().unwrap();
+    let texts = all["texts"][all["records"][0]["hash"].as_str().unwrap()].as_array().unwrap();
+    let texts = Vec::from_iter(texts.iter().map(|it| json!([it["element"], it["language"], it["text"]])));
+    let expected = json!([
+        ["body", null, "Good morning"],
+        ["body", "de", "Verkaufe <alles>"],
+        ["subject", "fr", "Vends"],
+        ["html/body", "en", "Sell it [href: https://a.test/] now\nHurry"],
+        ["forwarded/message/body", null, "Quoted"],
+        ["x", null, "[reason: Come]"],
+        ["note", null, "Unknown"],
+        ["encrypted", null, "(encrypted)"],
+    ]);
+    assert_eq!(json!(texts), expected);
+    assert!(all["omissions"][0].as_str().unwrap().contains("history that a room sends on joining"));
+
+    // The reader sees this part without opening the XML.
+    let page = export(" --html");
+    let visible = page.split_once("<details>").unwrap().0;
+    for part in ["Good morning", "body (de)</small>Verkaufe &lt;alles&gt;", "Hurry", "sends on joining"] {
+        assert!(visible.contains(part), "{part}: {page}");
+    }
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
 fn the_journal_of_a_member_has_the_messages_of_a_room_that_the_member_never_joined() {
     const HALL: &str = "hall@conference.capulet.lit";
     let api =
