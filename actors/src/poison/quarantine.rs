@@ -153,15 +153,12 @@ impl Quarantine {
     }
 
     /// Exchanges crashes with the store, and decides which inputs are refused. The node's own crashes count without the store, too.
-    pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) {
+    ///
+    /// # Errors
+    /// The store has failed or has not answered, so the crashes of other nodes can be missing.
+    pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
         self.log.get().into_iter().for_each(|log| log.check(now, memory_kills()));
         let exchanged = tokio::time::timeout(STORE_TIME_MAX, self.exchange(storage, now)).await;
-        if !matches!(exchanged, Ok(Ok(()))) {
-            tracing::debug!(
-                ?exchanged,
-                "crashes were not exchanged with the store; the next refresh tries again"
-            );
-        }
         let mut deaths = self.deaths.lock();
         deaths.crashes.extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash)));
         deaths.crashes.retain(|_, crash| is_recent(crash.at, now));
@@ -178,6 +175,7 @@ impl Quarantine {
             Ordering::Relaxed,
         );
         self.refused.store(Arc::new(counts.into_keys().collect()));
+        exchanged.unwrap_or_else(|_| Err(StoreError::Unavailable("it does not answer".into())))
     }
 
     /// Reads the crashes of all nodes, adds missing ones of this node, and removes old ones.

@@ -55,7 +55,7 @@ fn fingerprint(id: &str) -> Option<Fingerprint> {
 async fn start(directory: &Path, storage: &dyn Storage) -> Quarantine {
     let quarantine = Quarantine::default();
     quarantine.open(directory);
-    quarantine.refresh(storage, now()).await;
+    quarantine.refresh(storage, now()).await.unwrap();
     quarantine
 }
 
@@ -78,7 +78,7 @@ async fn quarantine(context: &NodeContext, input: Option<Fingerprint>) {
     for _ in 0..2 {
         crash_during(input, tempfile::tempdir().unwrap().path(), context.storage.as_ref()).await;
     }
-    context.quarantine.refresh(context.storage.as_ref(), now()).await;
+    context.quarantine.refresh(context.storage.as_ref(), now()).await.unwrap();
 }
 
 fn juliet() -> BareJid {
@@ -126,9 +126,9 @@ async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_exp
     let first = crash(folders[0].path(), &storage).await;
     assert!(first.is_active() && !first.contains(fingerprint("poison")));
     crash(folders[1].path(), &storage).await;
-    first.refresh(&storage, now()).await;
+    first.refresh(&storage, now()).await.unwrap();
     assert!(first.contains(fingerprint("poison")) && !first.contains(fingerprint("honest")));
-    first.refresh(&storage, Timestamp(now().0 + RETENTION_MS)).await;
+    first.refresh(&storage, Timestamp(now().0 + RETENTION_MS)).await.unwrap();
     assert!(!first.is_active() && !first.contains(fingerprint("poison")));
 }
 

@@ -207,7 +207,8 @@ impl System {
             context.requests.register::<ScramHashes>(&context);
             let sites = setup.sites.map(|sites| (sites.attach)(&context));
             context.quarantine.open(&setup.data);
-            context.quarantine.refresh(storage.as_ref(), crate::runtime::clock::now()).await;
+            // The task repeats this at once, and reports a failure.
+            let _ = context.quarantine.refresh(storage.as_ref(), crate::runtime::clock::now()).await;
             tasks::follow_quarantine(&context);
             tasks::follow_wall_clock(&context);
             if let Some(federation) = setup.federation {

@@ -82,9 +82,13 @@ pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
     let (node, mut epoch) = (context.clone(), Epoch::ZERO);
     context.tasks.every("quarantine", Quarantine::REFRESH_INTERVAL, async move || {
         // A restarted node changes the view after it has published its crash.
-        if std::mem::replace(&mut epoch, node.membership.epoch()) != epoch || node.quarantine.is_active() {
-            node.quarantine.refresh(&*node.storage, crate::runtime::clock::now()).await;
+        let current = node.membership.epoch();
+        if (current != epoch || node.quarantine.is_active())
+            && let Err(error) = node.quarantine.refresh(&*node.storage, crate::runtime::clock::now()).await
+        {
+            return Ok(Next::Retry(Quarantine::REFRESH_INTERVAL, error.to_string()));
         }
+        epoch = current;
         Ok(Next::Interval)
     });
 }

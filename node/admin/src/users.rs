@@ -322,9 +322,10 @@ impl Users {
 /// Continues unfinished operations on accounts while the node runs.
 ///
 /// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
-/// and all after a node has come or gone.
+/// and all after a node has come or gone. A failing domain is part of each round, so the task fails until that domain works.
 pub fn resume_operations(system: System) {
     let (mut epoch, mut after) = (Epoch::ZERO, String::new());
+    let mut failing = Vec::<String>::new();
     system.tasks().clone().every("account-operations", RESUME_INTERVAL, async move || {
         if system.is_ready().is_err() {
             return Ok(Next::After(Duration::from_millis(100)));
@@ -337,10 +338,17 @@ pub fn resume_operations(system: System) {
             Vec::from_iter(owned.take(if is_new_view { usize::MAX } else { RESUMED_DOMAINS_MAX }));
         after = names.last().filter(|_| names.len() == RESUMED_DOMAINS_MAX).cloned().unwrap_or_default();
         names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
+        failing.retain(|name| !names.contains(name) && system.owns_name(name));
+        names.append(&mut failing);
+
+        let mut next = Next::Interval;
         for name in names {
-            accounts::resume(&system.accounts(), &name).await?;
+            if let Some(unfinished) = accounts::resume(&system.accounts(), &name).await? {
+                next = Next::Retry(RESUME_INTERVAL, format!("{name}: {unfinished}"));
+                failing.push(name);
+            }
         }
-        Ok(Next::Interval)
+        Ok(next)
     });
 }
 

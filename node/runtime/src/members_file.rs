@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_actors::System;
 use muster_actors::tasks::Next;
-use muster_cluster::{Incarnation, NodeId};
+use muster_cluster::{Incarnation, NodeId, TransitionError};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which a member must be down. It lets an unlisted node restart, and a new version of the file arrive.
@@ -25,9 +25,11 @@ pub fn remove_unlisted(system: System, file: PathBuf) {
         let text = std::fs::read_to_string(&file)
             .map_err(|error| format!("cluster.members_file cannot be read: {error}"))?;
         for node in unlisted(&text, overdue) {
-            // After an error the member is still overdue, unless another node has removed it.
-            if system.remove_node(&node).await.is_ok() {
-                tracing::info!(member = %node, "a node that is down and not in cluster.members_file was removed");
+            match system.remove_node(&node).await {
+                Ok(()) => tracing::info!(member = %node, "a node that is down and not in cluster.members_file was removed"),
+                // Another node has removed the member, or the member has returned.
+                Err(TransitionError::NoMember(_) | TransitionError::NotDown(_)) => {}
+                Err(error) => return Err(format!("{node} was not removed: {error}").into()),
             }
         }
         Ok(Next::Interval)

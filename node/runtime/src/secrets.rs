@@ -15,17 +15,19 @@ pub(crate) fn load(config: &Config) -> Result<(), SetupError> {
     super::setup::bucket(config).map(drop)
 }
 
-/// Reads these secrets again. A secret whose file is unusable keeps its value, and the error is logged.
-pub fn reload(config: &Config, options: &Options) {
+/// Reads these secrets again. A secret whose file is unusable keeps its value, and the error is logged and returned.
+pub fn reload(config: &Config, options: &Options) -> Vec<SetupError> {
     let mut results = vec![reload_server_secret(config).map(drop)];
     if let Some(bucket) = options.upload.as_ref().and_then(|upload| upload.bucket.as_ref()) {
         // The id of the key changes with its secret, and is in the configuration.
         let changed = Config::load(&config.file).map_err(|error| SetupError::KeyFile(error.to_string()));
         results.push(changed.and_then(|changed| load_access_key(&changed, bucket)));
     }
-    for error in results.into_iter().filter_map(Result::err) {
+    let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+    for error in &errors {
         tracing::error!(%error, "a secret was not reloaded; the old one stays");
     }
+    errors
 }
 
 /// Reads a secret. A file that another program is writing can be empty.

@@ -4,7 +4,7 @@
 
 use jid::BareJid;
 
-use super::{AccountEnvironment, PAGE_SIZE};
+use super::{AccountEnvironment, PAGE_SIZE, Unfinished};
 use crate::store::{Page, StoreError, Write, table};
 use crate::upload::FileLocation;
 
@@ -74,9 +74,12 @@ pub(super) async fn discard(host: &impl AccountEnvironment, account: &BareJid) -
 
 /// Deletes the queued files that are due. The first failure ends the call, and that file stays in the queue.
 /// During a legal hold all files stay there, because a held message can link to the file of any account.
-pub(super) async fn delete_due(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
+pub(super) async fn delete_due(
+    host: &impl AccountEnvironment,
+    domain: &str,
+) -> Result<Option<Unfinished>, StoreError> {
     if host.options().holds_files() {
-        return Ok(());
+        return Ok(None);
     }
     let (start, mut pages) = (host.clocks(), DISCARDED_FILES.pages(domain, PAGE_SIZE));
     let has_bucket = host.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some());
@@ -85,16 +88,16 @@ pub(super) async fn delete_due(host: &impl AccountEnvironment, domain: &str) -> 
             let (due, path) = name.split_once(' ').unwrap_or_default();
             let due: u64 = due.parse().unwrap_or_default();
             if due > start.date.0 || host.clocks().now.0 > start.now.0 + WORK_TIME_MAX {
-                return Ok(());
+                return Ok(None);
             }
             if let Some(location) = FileLocation::from_path(path)
                 && !host.delete_file(location).await
             {
-                return Ok(());
+                return Ok(Some(Unfinished::FileDeletion));
             }
             let again = (due == 0 && has_bucket).then(|| enqueue(domain, start.date.0 + REPEAT_AFTER, path));
             host.write(again.into_iter().chain([DISCARDED_FILES.remove(domain, &name)]).collect()).await?;
         }
     }
-    Ok(())
+    Ok(None)
 }

@@ -329,13 +329,29 @@ impl Operation {
     }
 }
 
+/// Work that [`resume`] has tried in vain. It stays recorded, and the next call tries again.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfinished {
+    /// A holder of a right of a removed account has not confirmed the removal.
+    #[error("the removal of an account is not confirmed by all nodes, sites, rooms and contacts")]
+    UnconfirmedRemoval,
+    /// The removal of an account has failed with this error.
+    #[error("the removal of an account is not complete: {0}")]
+    Removal(AccountError),
+    /// The store of uploaded files has not deleted a file.
+    #[error("a file of a removed account cannot be deleted; check [upload] and the log")]
+    FileDeletion,
+}
+
 /// Continues the operations of a domain that a fault has interrupted, or that the command line began without a node.
+/// Returns one piece of work that has failed again, if there is any.
 ///
 /// # Errors
 /// The store failed. The work stays recorded.
-pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
+pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<Option<Unfinished>, StoreError> {
     access::resume(host, domain).await?;
     groups::resume(host, domain).await?;
-    removal::resume(host, domain).await?;
-    files::delete_due(host, domain).await
+    let removal = removal::resume(host, domain).await?;
+    let deletion = files::delete_due(host, domain).await?;
+    Ok(removal.or(deletion))
 }

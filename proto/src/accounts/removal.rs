@@ -11,7 +11,7 @@ use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation, files,
     mirror, references,
 };
-use super::{Operation, records, rights};
+use super::{Operation, Unfinished, records, rights};
 use crate::groups;
 use crate::hooks::FEATURES;
 use crate::machine::{Order, Timestamp};
@@ -142,8 +142,12 @@ pub async fn remove_lost(host: &impl AccountEnvironment, address: &BareJid) -> O
     purge(host, address).await
 }
 
-/// Continues all recorded removals of a domain.
-pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
+/// Continues all recorded removals of a domain. Returns the last failure.
+pub(super) async fn resume(
+    host: &impl AccountEnvironment,
+    domain: &str,
+) -> Result<Option<Unfinished>, StoreError> {
+    let mut unfinished = None;
     let mut pages = REMOVALS.pages(domain, PAGE_SIZE);
     while let Some(names) = pages.next_names(host).await? {
         for name in &names {
@@ -159,11 +163,15 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
             };
             if let Err(error) = outcome {
                 tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
+                unfinished = Some(match error {
+                    AccountError::NotPurged => Unfinished::UnconfirmedRemoval,
+                    error => Unfinished::Removal(error),
+                });
             }
             lock.release(host).await;
         }
     }
-    Ok(())
+    Ok(unfinished)
 }
 
 /// Removes the data that a node does not need to complete the removal later.

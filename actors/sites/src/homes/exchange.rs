@@ -87,8 +87,8 @@ pub(super) fn start(homes: Arc<Homes>) {
             next_round = Instant::now() + INTERVAL;
             homes.other_sites().into_iter().for_each(|site| homes.mark_outdated(site));
         }
-        homes.exchange_records(&mut merged).await?;
-        Ok(Next::Interval)
+        let failure = homes.exchange_records(&mut merged).await?;
+        Ok(failure.map_or(Next::Interval, |failure| Next::Retry(RETRY, failure)))
     });
 }
 
@@ -107,7 +107,11 @@ impl Homes {
         self.outdated.fetch_or(bit(site), Ordering::AcqRel);
     }
 
-    async fn exchange_records(self: &Arc<Self>, merged: &mut Vec<(SiteId, u64)>) -> Result<(), HomeError> {
+    /// Fetches the records of the reachable sites that need it. Returns the last failure of such a site.
+    async fn exchange_records(
+        self: &Arc<Self>,
+        merged: &mut Vec<(SiteId, u64)>,
+    ) -> Result<Option<String>, HomeError> {
         let (table, mut progress) = (self.table_of_sites()?, *self.progress.lock());
         if progress.is_adopting(&table) {
             self.adopt_addresses().await?;
@@ -122,6 +126,7 @@ impl Homes {
         // A site is marked again when its link comes back.
         sites.retain(|site| is_wanted(site) && !self.options.sites.is_down(*site));
         let results = join_all(sites.iter().map(|site| self.fetch_records(*site))).await;
+        let mut failure = None;
         for (site, result) in sites.into_iter().zip(results) {
             match result {
                 Ok(()) if missing.contains(&site) => merged.push((site, generation)),
@@ -129,11 +134,14 @@ impl Homes {
                 Err(error) => {
                     tracing::debug!(site = table.name(site), %error, "the homes of a site were not read");
                     self.mark_outdated(site);
+                    failure =
+                        Some(format!("the homes of the site {} were not read: {error}", table.name(site)));
                 }
             }
         }
         missing.retain(|site| !merged.contains(&(*site, generation)));
-        self.note_merged(&table, progress, &missing).await
+        self.note_merged(&table, progress, &missing).await?;
+        Ok(failure)
     }
 
     async fn note_merged(

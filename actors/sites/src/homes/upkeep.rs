@@ -23,11 +23,14 @@ use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::store::CLUSTER;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::HomeError;
 use crate::Homes;
 
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The task counts as failing for this time after a failed check, because the steps before its repetition prove nothing.
+const FAILURE_TIME: Duration = Duration::from_millis(2 * RETRY);
 const CHECKS_PER_PAGE: usize = 256;
 const CHECKS_AT_ONCE: usize = 16;
 /// The time in milliseconds that a node has to remove a decision.
@@ -56,37 +59,53 @@ impl Request for ForgetRecord {
 
 /// Runs the checks while the node runs.
 pub(super) fn start(homes: Arc<Homes>) {
+    let mut last_failure = None;
     homes.tasks.clone().every("home-checks", INTERVAL, async move || {
         if homes.is_loaded.load(Ordering::Acquire) && homes.knows_homes() {
-            homes.run_due_checks().await?;
+            // Checks that need another site fail during each cut, which has its own alert.
+            let error = homes.run_due_checks().await?.filter(|_| !homes.is_cut());
+            if let Some(error) = error {
+                last_failure = Some((Instant::now(), format!("the check of a name has failed: {error}")));
+            }
         }
-        Ok(Next::Interval)
+        Ok(match &last_failure {
+            Some((at, error)) if at.elapsed() < FAILURE_TIME => Next::Retry(INTERVAL, error.clone()),
+            _ => Next::Interval,
+        })
     });
 }
 
 impl Homes {
-    async fn run_due_checks(self: &Arc<Self>) -> Result<(), HomeError> {
+    /// Returns the error of the last check that has failed.
+    async fn run_due_checks(self: &Arc<Self>) -> Result<Option<HomeError>, HomeError> {
         let (start, mut pages) = (now(), HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE));
+        let mut failure = None;
         while let Some(checks) = pages.next_names(&*self.storage).await? {
             let own =
                 checks.iter().filter(|Check(due, address)| *due <= start && self.holds_address(address));
-            stream::iter(own).for_each_concurrent(CHECKS_AT_ONCE, |check| self.run_check(check)).await;
+            let mut results =
+                stream::iter(own).map(|check| self.run_check(check)).buffer_unordered(CHECKS_AT_ONCE);
+            while let Some(result) = results.next().await {
+                failure = result.err().or(failure);
+            }
             if checks.last().is_some_and(|Check(due, _)| *due > start) {
                 break;
             }
         }
-        Ok(())
+        Ok(failure)
     }
 
-    async fn run_check(self: &Arc<Self>, check @ Check(_, address): &Check) {
-        let next = self.check_name(address).await.unwrap_or_else(|error| {
+    /// Runs one check. After an error, the store still has a check of the name.
+    async fn run_check(self: &Arc<Self>, check @ Check(_, address): &Check) -> Result<(), HomeError> {
+        let checked = self.check_name(address).await;
+        let next = checked.as_ref().copied().unwrap_or_else(|error| {
             tracing::debug!(jid = %self.accounts.redacted(address), %error, "the check of a name will be repeated");
             Some(Timestamp(now().0 + RETRY))
         });
         let done = HOME_CHECKS.remove(CLUSTER, check);
         let writes = [done].into_iter().chain(next.map(|next| stored::check(address, next))).collect();
-        let written = self.write_unfenced(writes).await;
-        written.unwrap_or_else(|error| tracing::debug!(%error, "the check of a name will be repeated"));
+        self.write_unfenced(writes).await?;
+        checked.map(drop)
     }
 
     /// Returns the time of the next check, unless a decision has written one.

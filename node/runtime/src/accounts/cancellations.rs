@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use muster_actors::tasks::{Next, Singleton};
 use muster_actors::{AccountService, AccountSource, System};
+use muster_metrics::Outage;
 use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror};
 use muster_proto::audit;
 use muster_proto::sasl::Refusal;
@@ -19,6 +20,16 @@ const TASK: Singleton =
 const PAGE_SIZE: usize = 1_000;
 /// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest a fault of the service.
 const CANCELLATIONS_MAX: usize = 10;
+/// The report of [`Pass::Held`].
+const HELD: &str = "the account service denies too many customers, so none was disabled";
+
+/// The result of a pass in which the service has answered.
+enum Pass {
+    /// The cancelled customers are disabled, or the domain is no longer active.
+    Complete,
+    /// The service has denied more customers than a pass may disable.
+    Held,
+}
 
 muster_metrics::declare! {
     Counter muster_cancellations_held_total():
@@ -33,17 +44,32 @@ pub fn start(system: &System) {
         active.map(|it| it.name.clone()).filter(|name| checked_source(system, name).is_some()).collect()
     };
     system.on_owner_of_each(TASK, domains, |system, domain| {
-        let outage = muster_metrics::Outage::of("cancellations", &domain);
-async move || {
+        let outage = Outage::of("cancellations", &domain);
+        async move || {
             let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
+            let checked = check(&system.accounts(), &domain, &*source).await;
+            log_outcome(&outage, &domain, checked.as_ref().err());
+
+            let failure = match checked {
+                Ok(Pass::Complete) => return Ok(Next::After(pause)),
+                Ok(Pass::Held) => HELD.into(),
+                Err(refusal) => refusal.reason,
+            };
             // A pass asks about every customer, so a failure does not shorten the pause.
-            if let Err(refusal) = check(&system.accounts(), &domain, &*source).await {
-                if outage.begins() {
-tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
-            } } else if let Some(seconds) = outage.ends() { tracing::info!(domain, seconds, "the check for cancelled customers works again"); }
-            Ok(Next::After(pause))
+            Ok(Next::Retry(pause, format!("{domain}: {failure}")))
         }
     });
+}
+
+/// Logs the first failed pass, and the next one that reaches its end.
+fn log_outcome(outage: &Outage, domain: &str, refusal: Option<&Refusal>) {
+    if let Some(Refusal { reason, .. }) = refusal {
+        if outage.begins() {
+            tracing::warn!(domain, %reason, "the check for cancelled customers failed and will be repeated");
+        }
+    } else if let Some(seconds) = outage.ends() {
+        tracing::info!(domain, seconds, "the check for cancelled customers works again");
+    }
 }
 
 /// The source of a domain that wants checks, and the pause between them.
@@ -52,13 +78,13 @@ fn checked_source(system: &System, domain: &str) -> Option<(Duration, Arc<dyn Ac
 }
 
 /// One pass. Any error ends it before it has disabled an account.
-async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) -> Result<(), Refusal> {
+async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) -> Result<Pass, Refusal> {
     let (mut enabled, mut cancelled) = (0, Vec::new());
     let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
     while let Some(page) = host.providers.next_page(domain, &mut range).await? {
         for address in page {
             if host.options().unavailability(domain).is_some() {
-                return Ok(());
+                return Ok(Pass::Complete);
             }
             let found = mirror::read(host, &address).await?.filter(|found| !found.disabled);
             if found.and_then(|found| found.external).is_some_and(|known| known.source == source.kind()) {
@@ -72,13 +98,8 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
     if cancelled.len() > CANCELLATIONS_MAX.max(enabled / 10) {
         muster_cancellations_held_total().increment(1);
         let cancelled = cancelled.len();
-        tracing::error!(
-            domain,
-            cancelled,
-            enabled,
-            "the account service denies too many customers, so none was disabled"
-        );
-        return Ok(());
+        tracing::error!(domain, cancelled, enabled, "{HELD}");
+        return Ok(Pass::Held);
     }
     for address in cancelled {
         // A long pass can be out of date.
@@ -92,7 +113,7 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
             return Err(error.into());
         }
     }
-    Ok(())
+    Ok(Pass::Complete)
 }
 
 #[cfg(test)]

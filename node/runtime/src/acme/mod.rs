@@ -69,6 +69,7 @@ impl Renewer {
         let mut round = stored::Round::default();
         self.system.tasks().clone().every("acme", POLL_INTERVAL, async move || {
             let mut domains = certificates.domains.iter().filter(|domain| domain.is_acme);
+            let mut failure = None;
             for domain in domains.clone() {
                 let state = states.entry(domain.name.clone()).or_default();
                 let error = match self.update(domain, state).await {
@@ -78,11 +79,13 @@ impl Renewer {
                     }
                     Ok(()) => None,
                 };
+                failure = failure.or(error.as_ref().map(|error| format!("{}: {error}", domain.name)));
                 domain.sync_error.store(error.map(Arc::new));
             }
             self.update_stored(&certificates, &mut round).await?;
             let is_complete = domains.all(|domain| domain.issued().is_some());
-            Ok(if is_complete { Next::Interval } else { Next::After(FIRST_POLL_INTERVAL) })
+            let pause = if is_complete { POLL_INTERVAL } else { FIRST_POLL_INTERVAL };
+            Ok(failure.map_or(Next::After(pause), |failure| Next::Retry(pause, failure)))
         });
     }
 

@@ -75,12 +75,17 @@ impl Credentials {
         Self { config: config.clone(), keyring, rotation: AtomicU64::new(0) }
     }
 
-    /// Reloads the keys, and renews the certificate if it is due. Errors are logged.
-    pub fn maintain(&self) {
+    /// Reloads the keys, and renews the certificate if it is due. Returns a description of each failure, which it also logs.
+    pub fn maintain(&self) -> Vec<String> {
+        let mut failures = Vec::new();
         if let Err(error) = self.reload_keys() {
             tracing::error!(%error, "the new cluster keys are not used; the old ones stay");
+            failures.push(format!("the new cluster keys are not used: {error}"));
         }
-        renew(&self.config);
+        if let Err(error) = renew(&self.config) {
+            failures.push(format!("the link certificate was not renewed: {error}"));
+        }
+        failures
     }
 
     /// Reads the certificate authority of the cluster.
@@ -121,8 +126,14 @@ fn authority(config: &Config) -> Result<Authority, CredentialError> {
     Authority::parse(&read(&config.cluster.ca)?, &read(&config.cluster.ca_key)?)
 }
 
-/// Renews the certificate of a node with `cluster.ca_key`, if it expires soon or has another issuer. Errors are logged.
-pub fn renew(config: &Config) {
+/// Renews the certificate of a node with `cluster.ca_key`, if it expires soon or has another issuer.
+///
+/// # Errors
+/// A file cannot be read, used or replaced. The error is also logged.
+pub fn renew(config: &Config) -> Result<(), CredentialError> {
+    if config.cluster.ca_key.is_none() {
+        return Ok(());
+    }
     let attempt = || -> Result<(), CredentialError> {
         let current = X509::from_pem(&files::read(files::required(&config.cluster.certificate)?)?)?;
         let authority = authority(config)?;
@@ -133,7 +144,7 @@ pub fn renew(config: &Config) {
         }
         Ok(())
     };
-    if let Some(Err(error)) = config.cluster.ca_key.is_some().then(attempt) {
+    attempt().inspect_err(|error| {
         tracing::error!(%error, "the link certificate was not renewed; the node tries again");
-    }
+    })
 }

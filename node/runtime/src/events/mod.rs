@@ -183,6 +183,7 @@ fn queues(config: &Config, new_client: &NewClient) -> Vec<Queue> {
 
 /// Sends events as long as the node runs.
 pub fn start(system: System, settings: Arc<StoredSettings>) {
+    status::watch(&system);
     start_with(system, settings, Box::new(webhook::http_client));
 }
 

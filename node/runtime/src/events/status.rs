@@ -1,5 +1,9 @@
 //! The state of a receiver. All of it is in the store, so each node shows the same.
 
+use std::time::Duration;
+
+use muster_actors::System;
+use muster_actors::tasks::{Next, Singleton};
 use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
 use muster_proto::store::{FieldRange, Store, StoreError, table};
 use serde::{Deserialize, Serialize};
@@ -13,6 +17,12 @@ table! {
 
 /// The number of events of each queue that give the lag and the rejected events.
 const EXAMINED_MAX: usize = 2_000;
+/// The task that fails while a receiver does not accept its events.
+const TASK: Singleton =
+    Singleton { name: "event-receivers", interval: Duration::from_secs(10), takes_turns: false };
+/// A sender repeats a refused event several times within this time. After an older error, events wait for another reason, such
+/// as the suspension of their domain.
+const ERROR_AGE_MAX: Duration = Duration::from_secs(900);
 
 /// A failed request to a webhook.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -38,7 +48,27 @@ pub struct DeliveryStatus {
     error: Option<DeliveryError>,
 }
 
+/// Reports each failing receiver to the supervisor. The senders cannot do that, because their steps last while requests are open.
+pub(super) fn watch(system: &System) {
+    let names = |system: &System| system.options().receivers.iter().map(|it| it.name.clone()).collect();
+    system.on_owner_of_each(TASK, names, |system, name| {
+        async move || {
+            let status = DeliveryStatus::read(&system.accounts(), &name).await?;
+            let Some(error) = status.current_error() else { return Ok(Next::Interval) };
+            let error = crate::log::without_url_secrets(&error.text);
+            Ok(Next::Retry(TASK.interval, format!("the receiver {name} does not accept events: {error}")))
+        }
+    });
+}
+
 impl DeliveryStatus {
+    /// The last error, if events still wait because of it.
+    fn current_error(&self) -> Option<&DeliveryError> {
+        let error = self.error.as_ref().filter(|_| self.state != "ok")?;
+        let age = Duration::from_millis(muster_actors::now().0.saturating_sub(error.at));
+        (age < ERROR_AGE_MAX).then_some(error)
+    }
+
     /// Reads the state of a receiver.
     pub async fn read(store: &(impl Store + ?Sized), receiver: &str) -> Result<Self, StoreError> {
         let (mut status, now) = (Self { state: "ok", ..Self::default() }, muster_actors::now().0);

@@ -128,8 +128,21 @@ impl FileDirectory {
     }
 
     /// Removes expired files, and the remains of interrupted uploads. Another node may do the same at this time.
-    pub(crate) fn sweep(&self, now: Timestamp) {
-        for entry in fs::read_dir(&*self.path).into_iter().flatten().flatten() {
+    ///
+    /// # Errors
+    /// The directory cannot be read, or the files of a day cannot be removed. Those of the other days are removed then.
+    pub(crate) fn sweep(&self, now: Timestamp) -> io::Result<()> {
+        let failed = |path: &Path, error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => Ok(()),
+            kind => Err(io::Error::new(kind, format!("expired files stay in {}: {error}", path.display()))),
+        };
+        let entries = match fs::read_dir(&*self.path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+            Ok(entries) => entries,
+            Err(error) => return failed(&self.path, error),
+        };
+
+        let mut result = Ok(());
+        for entry in entries {
             let name = entry.file_name();
             let of_day = name.to_str().and_then(|name| name.parse::<u64>().ok());
             if of_day.is_some_and(|of_day| of_day + self.days_max < day(now)) {
@@ -137,13 +150,11 @@ impl FileDirectory {
                     Ok(()) => {
                         tracing::info!(directory = %entry.path().display(), "expired files were removed")
                     }
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => {
-                        tracing::error!(%error, directory = %entry.path().display(), "expired files could not be removed");
-                    }
+                    Err(error) => result = result.and(failed(&entry.path(), error)),
                 }
             }
         }
+
         for entry in fs::read_dir(self.path.join(INCOMING)).into_iter().flatten().flatten() {
             let changed = entry
                 .metadata()
@@ -156,6 +167,7 @@ impl FileDirectory {
                 let _ = fs::remove_file(entry.path());
             }
         }
+        result
     }
 }
 
@@ -216,9 +228,9 @@ mod tests {
         let (again, mut file) = directory.begin(&location).unwrap();
         file.write_all(b"other").unwrap();
         again.publish(&file).unwrap();
-        directory.sweep(Timestamp(130 * DAY));
+        directory.sweep(Timestamp(130 * DAY)).unwrap();
         assert_eq!(fs::read(directory.path_of(&location)).unwrap(), b"whole");
-        directory.sweep(Timestamp(131 * DAY));
+        directory.sweep(Timestamp(131 * DAY)).unwrap();
         assert!(!dir.path().join("100").exists());
     }
 }

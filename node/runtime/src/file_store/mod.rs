@@ -37,7 +37,7 @@ pub fn expire(system: System, config: &Config, upload: &Upload) {
         clock.observe(clocks);
         // No file has expired at the date 0.
         let date = if system.options().holds_files() { Default::default() } else { clock.date(clocks) };
-        actix_rt::task::spawn_blocking(move || directory.sweep(date)).await?;
+        actix_rt::task::spawn_blocking(move || directory.sweep(date)).await??;
         Ok(Next::Interval)
     });
 }

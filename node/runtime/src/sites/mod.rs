@@ -91,8 +91,9 @@ impl SiteRuntime {
     fn follow_standbys(self: Arc<Self>, tasks: &Tasks, config: storage::Config) {
         let mut complete_at = Instant::now();
         tasks.every("standbys", STANDBY_INTERVAL, async move || {
-            let standbys =
-                timeout(STANDBY_INTERVAL, storage::standbys(&config)).await.ok().and_then(Result::ok);
+            let answer = timeout(STANDBY_INTERVAL, storage::standbys(&config)).await;
+            let answer = answer.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
+            let standbys = answer.as_ref().ok();
             if standbys.is_some_and(|standbys| !standbys.is_one_missing) {
                 complete_at = Instant::now();
             }
@@ -105,7 +106,7 @@ impl SiteRuntime {
             if lag.or(before).is_some() {
                 muster_site_standby_lag_seconds().set(lag.unwrap_or(f64::NAN));
             }
-            Ok(Next::Interval)
+            Ok(answer.map_or_else(|error| Next::Retry(STANDBY_INTERVAL, error), |_| Next::Interval))
         });
     }
 }

@@ -125,7 +125,8 @@ fn an_account_that_is_removed_during_a_cut_leaves_its_groups_afterwards() {
         assert!(is_member(&world, VERONA, "romeo"));
         world.heal();
         sleep(seconds(20)).await;
-        let resume = async |system: System| muster_proto::accounts::resume(&system.accounts(), DOMAIN).await;
+        let resume =
+            async |system: System| muster_proto::accounts::resume(&system.accounts(), DOMAIN).await.map(drop);
         assert_eq!(world.on_site(MANTUA, resume).await, Some(Ok(())));
         assert!(
             world.until(seconds(5), || SITES.iter().all(|site| !is_member(&world, *site, "romeo"))).await
