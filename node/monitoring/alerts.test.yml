@@ -264,6 +264,28 @@ tests:
       - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreSlow", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterBackupFailed
+    interval: 1m
+    input_series:
+      - { series: 'muster_backup_failed{job="muster", instance="a"}', values: 0x9 1x2 stale }
+      - { series: 'muster_backup_failed{job="muster", instance="b"}', values: 0x9 1x60 }
+      - { series: 'muster_backup_failed{job="muster-2", instance="c"}', values: 0x9 1x2 0x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterBackupFailed", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterBackupFailed", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
+  - name: MusterBackupOverdue
+    interval: 1m
+    input_series:
+      - { series: 'muster_backup_overdue{job="muster", instance="a"}', values: 0x9 1x2 stale }
+      - { series: 'muster_backup_overdue{job="muster", instance="b"}', values: 0x9 1x60 }
+      - { series: 'muster_backup_overdue{job="muster-2", instance="c"}', values: 0x9 1x2 0x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterBackupOverdue", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterBackupOverdue", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
   - name: MusterLoginsQueued
     interval: 1m
     input_series:

@@ -198,6 +198,23 @@ groups:
           summary: The store needs over a second for some requests of the node {{ $labels.instance }}.
           description: Check the load and the disks of the store, and the network to it.
 
+      # Each node reads the history of backups from the store, so these alerts do not depend on the node that makes the backups.
+      - alert: MusterBackupFailed
+        expr: max by (namespace, job) (muster_backup_failed) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The last backup has failed.
+          description: Read the error with "muster backup list". Remove its cause, and run "muster backup" again.
+
+      - alert: MusterBackupOverdue
+        expr: max by (namespace, job) (muster_backup_overdue) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: No backup was completed within admin.backup_days_max.
+          description: Check the job that runs "muster backup". See "Watch your backups" in docs/backup.md.
+
   - name: muster-load
     rules:
       - alert: MusterLoginsQueued

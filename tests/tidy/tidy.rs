@@ -141,6 +141,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
             "muster-dev",
             "muster-features",
             "muster-import-writer",
+            "muster-metrics",
             "muster-ldap",
             "muster-proto",
             "muster-runtime",

@@ -199,7 +199,7 @@ The configuration, as JSON. sections: those of muster.toml. files: the keys that
 
 {{/* The owner of the keys of each section, followed by the keys with the other owner. All other sections belong to the node. */}}
 {{- define "muster.owners" -}}
-admin: [node, admins, viewers, totp_required]
+admin: [node, admins, viewers, totp_required, backup_days_max]
 archive: [cluster, search, compressed]
 auth: [node, iterations, token_days_max]
 calls: [cluster]

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use muster_actors::tasks::TaskStatus;
 use muster_actors::{FailingAppServer, RefusalCause, Status, System};
-use muster_cluster::{Load, Member, State};
+use muster_cluster::{Load, Member, MemberStatus, State};
 use muster_proto::push::PushFailure;
 use muster_proto::store::catalogue;
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,7 @@ pub enum Check {
     Turn,
     Clocks,
     Store,
+    Backups,
     Uploads,
     Directory,
     Sites,
@@ -266,12 +267,17 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
     }
 }
 
+/// The load that a member reports by gossip. Gossip keeps the last report of a process that has ended, which no longer holds.
+fn reported_load(seen: &MemberStatus) -> Option<Load> {
+    let report = seen.gossip.as_ref().filter(|it| it.alive && it.incarnation == seen.member.incarnation)?;
+    (seen.member.state != State::Down).then_some(report.load)
+}
+
 /// The load of each running node.
 fn loads(status: &Status) -> impl Iterator<Item = (&Member, Load)> {
     status.nodes.iter().filter_map(|node| {
-        let report = node.seen.gossip.as_ref().filter(|it| it.alive).map(|it| it.load);
         let is_own = node.seen.member.node.as_str() == status.me;
-        Some((&node.seen.member, if is_own { status.load } else { report? }))
+        Some((&node.seen.member, if is_own { status.load } else { reported_load(&node.seen)? }))
     })
 }
 
@@ -333,7 +339,7 @@ pub fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -
             };
             warnings.push(warning(Severity::Error, what, fix));
         }
-        let lacking = seen.seen.gossip.as_ref().map_or(0, |gossip| gossip.load.lacking);
+        let lacking = reported_load(&seen.seen).map_or(0, |load| load.lacking);
         if lacking > 0 {
             let what = format!("{lacking} slots of {} have no replica.", member.node);
             let fix =

@@ -89,32 +89,45 @@ impl Backup {
         let earlier = dated_backups(&self.path)?.into_iter().filter(|old| *old != path).collect();
         Ok((path, earlier))
     }
+
+    /// Removes those of the earlier backups that exceed `--keep`.
+    fn remove_surplus(&self, earlier: &[PathBuf]) -> Result<(), Failure> {
+        for old in earlier.iter().rev().skip(self.keep.map_or(usize::MAX, |keep| keep.get() - 1)) {
+            std::fs::remove_file(old).map_err(|error| {
+                to_failure(format!(
+                    "the new backup is complete, but {} cannot be removed: {error}",
+                    old.display()
+                ))
+            })?;
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
-    let (config, (path, earlier)) = (options.file.load()?, &options.destination()?);
+    let config = options.file.load()?;
     require_store(&config)?;
-    let is_piped = path == Path::new("-");
+    let is_piped = options.path == Path::new("-");
     if is_piped && io::stdout().is_terminal() {
         return Err(to_failure("a backup is binary. Redirect the output, or name a file"));
     }
-    let written = write_backup(&config, options, path, earlier.last().unwrap_or(path));
-    let file = std::path::absolute(path).ok().filter(|_| !is_piped).unwrap_or_else(|| path.clone());
+
+    // From here on, each failure must reach the history, from which the nodes report it.
+    let mut path = options.path.clone();
+    let written = options.destination().and_then(|(new, earlier)| {
+        path = new;
+        let summary = write_backup(&config, options, &path, earlier.last().unwrap_or(&path))?;
+        options.remove_surplus(&earlier).map(|()| summary)
+    });
+    let file = std::path::absolute(&path).ok().filter(|_| !is_piped).unwrap_or_else(|| path.clone());
     let (file, outcome) = (file.display().to_string(), written.as_ref().map_err(ToString::to_string));
     let recorded =
         as_owner(&config, || block_on(backup::history::record(&config, file, outcome))?.map_err(to_failure));
-    let summary = written?;
-    for old in earlier.iter().rev().skip(options.keep.map_or(usize::MAX, |keep| keep.get() - 1)) {
-        std::fs::remove_file(old).map_err(|error| {
-            to_failure(format!(
-                "the new backup is complete, but {} cannot be removed: {error}",
-                old.display()
-            ))
-        })?;
-    }
     if let Err(error) = recorded {
-        eprintln!("warning: the dashboard and the audit log will not list this backup: {error}");
+        eprintln!("warning: Health, the dashboard and the audit log will not know of this run: {error}");
     }
+
+    let summary = written?;
     if is_piped {
         eprint!("{}", describe(&summary, false));
         return Ok(());

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::{Failure, cluster, diagnostics, room, rules, site, user};
+use super::{Failure, cluster, diagnostics, doctor, room, rules, site, user};
 use muster_config::Config;
 
 type Preparation = fn(&mut Value) -> Result<(), Failure>;
@@ -43,6 +43,8 @@ pub(super) struct Definition {
     pub(super) list: &'static str,
     /// The columns of that table. Default: all.
     pub(super) columns: &'static str,
+    /// The result that is shown if that table has no rows. Default: a note on standard error.
+    pub(super) empty: &'static str,
     /// The line for each entry, in place of the table, if the output is no terminal.
     pub(super) piped: &'static str,
     /// The text that is shown in place of the response.
@@ -389,7 +391,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "cluster";
     "cluster status" ["", "--json"] uses: "GET /status";
     /// List the warnings of all nodes, with their fixes
-    "cluster health" [""] call: "GET /cluster/health", list: "warnings", columns: "level check what fix";
+    "cluster health" [""] call: "GET /cluster/health", list: "warnings", columns: "level check what fix",
+        empty: doctor::HEALTHY;
     /// List the nodes that recently joined, left or failed, newest first
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour

@@ -15,6 +15,8 @@ use muster_runtime::escape;
 
 /// The timeout of a request to the node. The node can have to finish another run first.
 const RESPONSE_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+/// The report of a health page without warnings.
+pub(super) const HEALTHY: &str = "All nodes are ready and report no problem.";
 
 #[derive(Args)]
 pub(super) struct Doctor {
@@ -73,11 +75,7 @@ fn with_warnings(node: &Remote, mut report: Report) -> Result<Report, Failure> {
     let mut health = node.get("/cluster/health")?.into_result()?;
     let warnings: Vec<Finding> = serde_json::from_value(health["warnings"].take()).map_err(to_failure)?;
     if warnings.is_empty() {
-        report.extend([Check::Cluster.finding(
-            Severity::Ok,
-            "All nodes are ready and report no problem.",
-            "",
-        )]);
+        report.extend([Check::Cluster.finding(Severity::Ok, HEALTHY, "")]);
     }
     report.extend(warnings);
     Ok(report)

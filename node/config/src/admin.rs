@@ -26,6 +26,8 @@ muster_proto::with_defaults! {
         pub totp_required: bool = false,
         /// The days for which the logins of accounts are listed. 0: no login is recorded.
         pub login_history_days: u16 = 7,
+        /// The age in days at which the last complete backup is overdue. 0: no warnings about backups.
+        pub backup_days_max: u16 = 2,
         /// The directory of a development cluster, whose nodes the dashboard may kill and start.
         pub cluster_directory: Option<PathBuf>,
     }

@@ -26,7 +26,7 @@ pub(super) fn is_of_cluster(section: &str, key: &str) -> bool {
     match section {
         "block_list" | "filter" | "calls" | "component" | "limits" | "peer" | "redis_stream" | "rooms"
         | "webhook" => true,
-        "admin" => is(&["admins", "viewers", "totp_required"]),
+        "admin" => is(&["admins", "viewers", "totp_required", "backup_days_max"]),
         "auth" => is(&["iterations", "token_days_max"]),
         "upload" => is(&["file_bytes_max", "account_bytes_max", "component_bytes_max"]),
         // A node needs these keys to open the store.

@@ -6,9 +6,6 @@ import { list } from "./list.js";
 import { action, ask, chooser, confirm, heading, manual, table } from "./parts.js";
 import { ago, clock, count, date, day } from "./words.js";
 
-/** The age of the last backup at which the page warns. */
-const BACKUP_DAYS_MAX = 7;
-
 const atSite = (site) => (site ? { site } : {});
 const withSite = (path, site) => `${path}?${new URLSearchParams(atSite(site))}`;
 const siteChooser = (page, site) => chooser("Site", session.sites, site ?? session.site, page);
@@ -40,11 +37,12 @@ export function audit(main, site) {
 }
 
 /** The level and the text of the line above the backups. */
-function backupState(runs) {
+function backupState(runs, isOverdue) {
   const complete = runs.find(({ error }) => !error);
   const last = complete ? `Last complete backup: ${ago(complete.at / 1000)}.` : "No complete backup is recorded.";
   if (runs[0]?.error) return ["error", `The last backup has failed. ${last}`];
-  return [complete && Date.now() - complete.at < BACKUP_DAYS_MAX * 86_400_000 ? "good" : "warning", last];
+  if (isOverdue) return ["warning", `A backup is overdue. ${last}`];
+  return [complete ? "good" : "warning", last];
 }
 
 export function backups(main, site) {
@@ -55,8 +53,8 @@ export function backups(main, site) {
     [run.accounts, run.messages, run.uploads].map((value) => h("td", { class: `number ${run.error ? "minor" : ""}` }, run.error ? "–" : count(value))));
 
   async function look() {
-    const { backups: runs } = await get(withSite("/backups", site));
-    const [level, text] = backupState(runs);
+    const { backups: runs, overdue } = await get(withSite("/backups", site));
+    const [level, text] = backupState(runs, overdue);
     update(main, heading("Backups", siteChooser("backups", site)),
       h("ul", { class: "warnings" }, h("li", { class: level }, h("b", null, text))),
       h("h2", null, "Make a backup"),

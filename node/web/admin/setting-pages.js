@@ -7,6 +7,7 @@ export const PAGES = {
     common: {
       title: "Name of the organisation", "admin.admins": "Administrators of the cluster", admins: "Administrators of the domain",
       viewers: "Viewers", totp_required: "Require two-factor login (2FA)", "contacts.abuse": "Address for abuse reports",
+      backup_days_max: "Days until a backup is overdue",
     },
   },
   sources: {

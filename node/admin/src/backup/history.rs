@@ -13,8 +13,8 @@ use super::Summary;
 use muster_config::Config;
 
 table! {
-    /// The runs, newest first.
-    pub BACKUP_RUNS: Document<Vec<BackupRun>> = "backup-runs", Codec::JSON,
+    /// The history of this cluster. A restored store begins a new one.
+    pub BACKUP_RUNS: Document<History> = "backup-runs", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false
 }
 
@@ -23,13 +23,46 @@ const RUNS_MAX: usize = 50;
 /// The time for which the command waits for the store.
 const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The last runs of `muster backup`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct History {
+    /// The start of the history, in milliseconds since 1970. The first backup is due a while after it.
+    pub(super) since: u64,
+    /// The runs, newest first. They include the last complete one, however many have failed after it.
+    pub runs: Vec<BackupRun>,
+}
+
+impl History {
+    /// A history that starts now.
+    pub(super) fn empty() -> Self {
+        Self { since: muster_actors::now().0, runs: Vec::new() }
+    }
+
+    /// The newest run that has not failed.
+    pub(super) fn last_complete(&self) -> Option<&BackupRun> {
+        self.runs.iter().find(|run| run.error.is_none())
+    }
+
+    /// Adds a run, unless a repeated write has added it already.
+    fn with(mut self, run: &BackupRun) -> Self {
+        if !self.runs.contains(run) {
+            self.runs.insert(0, run.clone());
+        }
+        if self.runs.len() > RUNS_MAX {
+            let is_oldest_needed = self.last_complete() == self.runs.last();
+            self.runs.remove(self.runs.len() - 1 - usize::from(is_oldest_needed));
+        }
+        self
+    }
+}
+
 /// One run of `muster backup`.
 #[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct BackupRun {
     /// The end of the run, in milliseconds since 1970.
-    at: u64,
+    pub(super) at: u64,
     /// The node whose configuration the command has used.
-    node: String,
+    pub(super) node: String,
     /// The path on that machine, or `-` for standard output.
     file: String,
     /// The number of saved accounts.
@@ -39,7 +72,7 @@ pub struct BackupRun {
     /// The number of saved uploads.
     uploads: u64,
     /// The reason of a failure. Null if the backup is complete.
-    error: Option<String>,
+    pub(super) error: Option<String>,
 }
 
 /// Adds a run to the list and to the audit log.
@@ -59,9 +92,8 @@ pub async fn record(config: &Config, file: String, outcome: Result<&Summary, Str
         // An error can quote a signed URL of the bucket.
         error: outcome.err().map(|error| muster_runtime::log::without_url_secrets(&error)),
     };
-    let add = |old: Option<&Vec<BackupRun>>| {
-        let others = old.into_iter().flatten().filter(|other| **other != run);
-        Ok::<_, StoreError>(Some([&run].into_iter().chain(others).take(RUNS_MAX).cloned().collect()))
+    let add = |old: Option<&History>| {
+        Ok::<_, StoreError>(Some(old.cloned().unwrap_or_else(History::empty).with(&run)))
     };
     let write = async {
         let store = storage::open(&config.storage).await.map_err(|error| error.to_string())?;

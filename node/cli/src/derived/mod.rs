@@ -164,6 +164,8 @@ fn show(definition: &Definition, mut values: Value, response: &Value) {
         say!("{}", render::details(response, schema));
     } else if !definition.piped.is_empty() && !std::io::stdout().is_terminal() {
         entries.iter().for_each(|one| say!("{}", render::fill(definition.piped, one, Schema(&Value::Null))));
+    } else if entries.is_empty() && !definition.empty.is_empty() {
+        say!("{}", definition.empty);
     } else if entries.is_empty() {
         eprintln!("The list is empty.");
     } else {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_actors::tasks::Next;
+use muster_actors::tasks::{Changes, Next, Refresher};
 use muster_actors::{Admission, ClientListener, System};
 use muster_cluster::priority;
 use muster_proto::stream::Profile;
@@ -55,7 +55,8 @@ pub(crate) async fn run(
     let _probes = muster_routes::probes::serve(probes, &shared).map_err(StartError::Thread)?;
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
-    credentials::renew(&config);
+    // The task `credentials` repeats this, and reports a failure.
+    let _ = credentials::renew(&config);
     let mut setup = muster_actors::Setup { tasks: shared.tasks.clone(), ..setup::setup(&config)? };
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
@@ -77,7 +78,8 @@ pub(crate) async fn run(
         let _directories = start_tasks(&system, &config, &shared).await?;
         join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
-        handle_commands(&config, &listeners, certificates, &system, &shared, &mut command_receiver).await
+        let reloads = follow_credentials(config.clone(), listeners, system.clone(), shared.clone());
+        handle_commands(&config, &reloads, &system, &shared, &mut command_receiver).await
     };
     let end = tokio::select! {
         end = serve => end,
@@ -161,6 +163,7 @@ async fn start_tasks(
     users::resume_operations(system.clone());
     muster_runtime::audit_log::start(system);
     muster_runtime::retention::start(system.clone());
+    muster_admin::backup::status::watch(system.clone(), shared.settings.clone());
     muster_runtime::resources::watch(system.clone(), config.node.data.clone());
     system.maintain_lists();
     system.check_sleeping_accounts();
@@ -188,59 +191,75 @@ async fn start_tasks(
         .map_err(StartError::Thread)
 }
 
-/// Executes commands and reloads changed certificates and secrets, until the node is stopped.
+/// Starts the task that reloads changed certificates and secrets, and renews the certificate of links.
+///
+/// A request with a key reloads the certificates even if their files seem unchanged.
+fn follow_credentials(
+    config: Config,
+    listeners: Vec<Arc<ClientListener>>,
+    system: System,
+    shared: Arc<Shared>,
+) -> Refresher<()> {
+    let interval = Duration::from_secs(config.tls.reload_seconds);
+    let reloads = Refresher::<()>::default();
+    let mut loaded_files = tls::file_states(&config);
+    let mut certificate_failures = Vec::new();
+
+    shared.tasks.clone().follow("credentials", interval, &reloads, async move |Changes { keys, .. }| {
+        shared.settings.refresher.request(None);
+        let mut failures = shared.admin.credentials.get().map(|it| it.maintain()).unwrap_or_default();
+        let errors = secrets::reload(&config, &system.options());
+        failures.extend(errors.iter().map(|error| format!("a secret was not reloaded: {error}")));
+
+        let files = tls::file_states(&config);
+        if files != loaded_files || !keys.is_empty() {
+            loaded_files = files;
+            certificate_failures = reload_certificates(&config, &listeners, &shared.certificates, &system);
+        }
+        failures.extend_from_slice(&certificate_failures);
+
+        Ok(if failures.is_empty() { Next::Interval } else { Next::Retry(interval, failures.join("; ")) })
+    });
+    reloads
+}
+
+/// Executes commands until the node is stopped. `reloads` belongs to [`follow_credentials`].
 async fn handle_commands(
     config: &Config,
-    listeners: &[Arc<ClientListener>],
-    certificates: &Arc<Certificates>,
+    reloads: &Refresher<()>,
     system: &System,
     shared: &Shared,
     command_receiver: &mut CommandReceiver,
 ) -> Result<(), StartError> {
-    let maintain_credentials = || {
-        shared.settings.refresher.request(None);
-        shared.admin.credentials.get().inspect(|credentials| credentials.maintain());
-        secrets::reload(config, &system.options());
-    };
-    let mut loaded_files = tls::file_states(config);
-    let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
     loop {
-        tokio::select! {
-            _ = reload_timer.tick() => {
-                maintain_credentials();
-                let files = tls::file_states(config);
-                if files != loaded_files {
-                    loaded_files = files;
-                    reload_certificates(config, listeners, certificates, system);
-                }
+        match command_receiver.recv().await {
+            Some(Command::Reload) => {
+                reloads.request(Some(()));
+                reload_file(config, shared);
             }
-            command = command_receiver.recv() => match command {
-                Some(Command::Reload) => {
-                    maintain_credentials();
-                    reload_certificates(config, listeners, certificates, system);
-                    reload_file(config, shared);
-                }
-                Some(Command::Stop) => {
-                    muster_runtime::audit_log::flush(system).await;
-                    return Ok(drain::leave(system, &config.node, until_stop(command_receiver)).await?);
-                }
-                Some(Command::Kill) | None => {
-                    system.kill();
-                    return Ok(());
-                }
-            },
+            Some(Command::Stop) => {
+                muster_runtime::audit_log::flush(system).await;
+                return Ok(drain::leave(system, &config.node, until_stop(command_receiver)).await?);
+            }
+            Some(Command::Kill) | None => {
+                system.kill();
+                return Ok(());
+            }
         }
     }
 }
 
+/// Reads the files of all certificates again. Returns a description of each failure, which it also logs.
 fn reload_certificates(
     config: &Config,
     listeners: &[Arc<ClientListener>],
     certificates: &Arc<Certificates>,
     system: &System,
-) {
+) -> Vec<String> {
+    let mut failures = Vec::new();
     for error in certificates.reload_files() {
         tracing::error!(%error, "the new certificate is not used; the old one stays");
+        failures.push(format!("the new certificate is not used: {error}"));
     }
     // New contexts have the current certificate authorities of clients and of other servers.
     if listeners.iter().any(|listener| listener.context().is_some()) {
@@ -264,7 +283,8 @@ fn reload_certificates(
                 tracing::info!("certificates were reloaded; new connections use them");
             }
             Err(error) => {
-                tracing::error!(%error, "the new certificate authorities are not used; the old ones stay")
+                tracing::error!(%error, "the new certificate authorities are not used; the old ones stay");
+                failures.push(format!("the new certificate authorities are not used: {error}"));
             }
         }
     }
@@ -272,8 +292,12 @@ fn reload_certificates(
     match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
         Ok(None) => {}
         Ok(Some(())) => tracing::info!("link certificates were reloaded; new links use them"),
-        Err(error) => tracing::error!(%error, "the new certificate of links is not used; the old one stays"),
+        Err(error) => {
+            tracing::error!(%error, "the new certificate of links is not used; the old one stays");
+            failures.push(format!("the new certificate of links is not used: {error}"));
+        }
     }
+    failures
 }
 
 /// Reads the file again, for the log level and for changed keys of the cluster.

@@ -234,6 +234,7 @@ pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let nodes = query_all(&system, &rpc::Health).await;
     let mut warnings = health::warnings(&system.status(), &nodes);
     warnings.extend(muster_admin::directories::warnings(&system, &shared.stored_domains).await);
+    warnings.extend(muster_admin::backup::status::warnings(&system, &shared.settings).await);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }
 

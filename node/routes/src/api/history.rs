@@ -13,6 +13,7 @@ use super::error::ApiError;
 use super::{ApiResult, Done, system};
 use crate::state::Shared;
 use muster_admin::backup::history::{BACKUP_RUNS, BackupRun};
+use muster_admin::backup::status::is_overdue;
 use muster_runtime::audit_log::{self, AuditPage};
 
 /// The parameters of a page in a list that begins with the newest entry.
@@ -42,6 +43,8 @@ pub(super) struct AuditFilter {
 pub(super) struct BackupList {
     /// The runs, newest first.
     backups: Vec<BackupRun>,
+    /// Whether no backup was completed within `admin.backup_days_max`.
+    overdue: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -84,8 +87,10 @@ pub(super) async fn audit(
 }
 
 pub(super) async fn backups(shared: Data<Shared>) -> ApiResult<BackupList> {
-    let runs = BACKUP_RUNS.get(CLUSTER).read(&system(&shared)?.accounts()).await?;
-    Ok(Json(BackupList { backups: runs.unwrap_or_default() }))
+    let history = BACKUP_RUNS.get(CLUSTER).read(&system(&shared)?.accounts()).await?;
+    let days_max = shared.settings.config().admin.backup_days_max;
+    let overdue = history.as_ref().is_some_and(|history| is_overdue(history, days_max));
+    Ok(Json(BackupList { backups: history.map(|history| history.runs).unwrap_or_default(), overdue }))
 }
 
 fn require_domain(caller: &Caller, shared: &Shared, name: &str) -> Result<(), ApiError> {

@@ -18,7 +18,7 @@ impl Scene {
         self.file("muster.toml", &std::fs::read_to_string(&self.config).unwrap().replace(from, to));
     }
 
-    fn on_store_of(self, other: &Scene) -> Self {
+    pub(super) fn on_store_of(self, other: &Scene) -> Self {
         self.edit("\"db\"", &format!("{:?}", other.config().storage.path));
         self
     }

@@ -14,6 +14,7 @@ mod login_attacks;
 mod manual;
 mod membership;
 mod references;
+mod scheduled_work;
 mod secrets;
 
 use std::io::Write;

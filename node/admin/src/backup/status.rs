@@ -1,0 +1,91 @@
+//! Reports failed and overdue backups to Health and in metrics.
+//!
+//! `muster backup` runs outside the nodes, so no supervisor sees it. Each node reads the [`History`] from the store instead.
+//! A run that is killed, or that never starts, leaves no entry there. It is noticed when the backup becomes overdue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::System;
+use muster_actors::tasks::Next;
+use muster_proto::datetime;
+use muster_proto::machine::Timestamp;
+use muster_proto::store::{CLUSTER, StoreError};
+
+use super::history::{BACKUP_RUNS, BackupRun, History};
+use crate::health::{Check, Finding, Severity};
+use muster_runtime::settings::StoredSettings;
+
+/// The interval at which a node updates its metrics.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which Health waits for the store. Health must also answer during an outage.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
+const DAY: Duration = Duration::from_secs(86_400);
+
+muster_metrics::declare! {
+    Gauge muster_backup_failed(): "1 if the last run of `muster backup` has failed, else 0.";
+    Gauge muster_backup_overdue(): "1 if no backup was completed within admin.backup_days_max, else 0.";
+    Gauge muster_backup_last_success_seconds(): "Time of the last complete backup, since 1970. 0 if none is recorded.";
+}
+
+/// The last run, if it has failed. `days_max` is `admin.backup_days_max`, and 0 turns this report off.
+fn failed_run(history: &History, days_max: u16) -> Option<&BackupRun> {
+    history.runs.first().filter(|run| run.error.is_some() && days_max > 0)
+}
+
+/// Whether the last complete backup is older than `admin.backup_days_max`. Without one, the age of the history counts.
+pub fn is_overdue(history: &History, days_max: u16) -> bool {
+    let last = history.last_complete().map_or(history.since, |run| run.at);
+    let age = Duration::from_millis(muster_actors::now().0.saturating_sub(last));
+    days_max > 0 && age > DAY * u32::from(days_max)
+}
+
+/// Starts the history if the store has none, and keeps the metrics up to date while the node runs.
+pub fn watch(system: System, settings: Arc<StoredSettings>) {
+    system.tasks().clone().every("backup-status", INTERVAL, async move || {
+        let start = |old: Option<&History>| Ok::<_, StoreError>(old.is_none().then(History::empty));
+        let history = BACKUP_RUNS.update(&system.accounts(), CLUSTER, start).await?;
+        let history = history.unwrap_or_else(History::empty);
+
+        let days_max = settings.config().admin.backup_days_max;
+        let last_success = Duration::from_millis(history.last_complete().map_or(0, |run| run.at));
+        muster_backup_failed().set(u8::from(failed_run(&history, days_max).is_some()));
+        muster_backup_overdue().set(u8::from(is_overdue(&history, days_max)));
+        muster_backup_last_success_seconds().set(last_success.as_secs_f64().floor());
+        Ok(Next::Interval)
+    });
+}
+
+/// The warnings for the health page. They come from the store, so they end as soon as a backup is complete.
+pub async fn warnings(system: &System, settings: &StoredSettings) -> Vec<Finding> {
+    let store = system.accounts();
+    let read = tokio::time::timeout(READ_TIME_MAX, BACKUP_RUNS.get(CLUSTER).read(&store)).await;
+    let Ok(Ok(history)) = read else {
+        let what = "The state of the backups is unknown, because the store has not returned their history.";
+        return vec![Check::Backups.finding(Severity::Warning, what, "Check the store.")];
+    };
+    history.map(|history| findings(&history, settings.config().admin.backup_days_max)).unwrap_or_default()
+}
+
+fn findings(history: &History, days_max: u16) -> Vec<Finding> {
+    let stamp = |at: u64| datetime::stamp(Timestamp(at - at % 1_000));
+    let mut findings = Vec::new();
+
+    if let Some(BackupRun { at, node, error: Some(error), .. }) = failed_run(history, days_max) {
+        let what = format!("The last backup, on {node} at {}, has failed: {error}.", stamp(*at));
+        let fix =
+            "Remove the cause, and run `muster backup` again. `muster backup list` shows the earlier runs.";
+        findings.push(Check::Backups.finding(Severity::Error, what, fix));
+    }
+
+    if is_overdue(history, days_max) {
+        let what = match history.last_complete() {
+            Some(run) => format!("A backup is overdue. The last complete one ended at {}.", stamp(run.at)),
+            None => format!("A backup is overdue. None was completed since {}.", stamp(history.since)),
+        };
+        let fix = "Check the job that runs `muster backup`. If you make backups less often or with other tools, change \
+                   admin.backup_days_max: see docs/backup.md#watch-your-backups.";
+        findings.push(Check::Backups.finding(Severity::Warning, what, fix));
+    }
+    findings
+}
