@@ -110,6 +110,8 @@ await press("Check again");
 await sees('#notice:has-text("The checks have ended")');
 await sees('h1:text-is("The cluster is healthy")');
 await inspect("health");
+const [bundle] = await Promise.all([page.waitForEvent("download"), press("Download support bundle")]);
+assert.match(spawnSync("tar", ["-tzf", await bundle.path()], { encoding: "utf8" }).stdout, /nodes\/node-2\/view\.json/);
 console.log("they invite somebody, revoke that, and run the checks");
 
 await open("settings");

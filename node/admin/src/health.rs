@@ -12,10 +12,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::settings;
-use muster_config::{CertificateFiles, Config};
+use muster_config::{CertificateFiles, Config, HIDDEN};
 use muster_runtime::certificates::{self, Certificates, Problem, Source};
 use muster_runtime::domains::StoredDomains;
 use muster_runtime::metrics;
+use muster_runtime::redaction::known_phrases;
 
 /// The share of used file descriptors that causes a warning, in percent.
 const DESCRIPTORS_WARN: u64 = 80;
@@ -45,6 +46,28 @@ pub struct NodeHealth {
     /// The background tasks.
     #[schema(inline)]
     tasks: Vec<TaskStatus>,
+}
+
+impl NodeHealth {
+    /// The state without text that can quote a setting or an error, for a support bundle. A member that is not named here is empty.
+    pub(crate) fn redacted(self) -> Self {
+        // The origin of a certificate can be the URL of its authority.
+        let without_origin = |certificate| Certificate { file: HIDDEN.to_owned(), ..certificate };
+        let without_quotes =
+            |finding: Finding| Finding { what: known_phrases(&finding.what), fix: String::new(), ..finding };
+
+        Self {
+            version: self.version,
+            ready: self.ready,
+            certificates: self.certificates.into_iter().map(without_origin).collect(),
+            certificate_warnings: self.certificate_warnings.into_iter().map(without_quotes).collect(),
+            refusals: self.refusals.into_iter().map(without_quotes).collect(),
+            warnings: self.warnings.iter().map(|text| known_phrases(text)).collect(),
+            push: self.push,
+            settings: self.settings,
+            ..Self::default()
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]

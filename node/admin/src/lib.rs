@@ -22,6 +22,7 @@ pub mod sessions;
 pub mod settings;
 pub mod site_calls;
 pub mod sites;
+pub mod support_bundle;
 pub mod totp;
 pub mod traces;
 pub mod traffic;
@@ -41,6 +42,8 @@ pub struct AdminState {
     events: member_events::Events,
     /// The sessions with the most queued messages.
     queued_messages: queued_messages::QueuedMessagesCache,
+    /// Held while this node collects a support bundle.
+    bundle_lock: Arc<tokio::sync::Mutex<()>>,
     /// The keys and certificates of links. A stand-alone node has none.
     pub credentials: OnceLock<Arc<Credentials>>,
     /// The highest number of a rotation of the server secret that the node has seen.

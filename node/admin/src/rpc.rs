@@ -14,6 +14,7 @@ use muster_proto::session::QueuedMessages;
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
+use super::support_bundle::{NodePart, NodeSources};
 use super::{AdminState, doctor, health, member_events, rotation, settings, traffic};
 use muster_config::Config;
 use muster_runtime::certificates::Certificates;
@@ -85,6 +86,16 @@ requests! {
     "setting-notes": SettingNotes -> Vec<String> = |node| {
         let status = node.domains.settings.status();
         Ok(status.warnings().chain(status.difference.clone()).collect())
+    };
+    /// The files of the node for a support bundle.
+    "support-bundle" READ: SupportBundlePart -> NodePart = |node| {
+        Ok(NodePart::of_node(&NodeSources {
+            system: Some(&node.system),
+            tasks: node.system.tasks(),
+            admin: &node.admin,
+            certificates: &node.certificates,
+            domains: &node.domains,
+        }))
     };
     /// The time of the node, in seconds since 1970.
     "clock": Clock -> f64 = |_| Ok(doctor::reading());

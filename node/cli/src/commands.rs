@@ -100,6 +100,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "serve" ["", "--config muster.toml"] text_only: true;
     "check" [""];
     "doctor" ["", "--remote jabber.org --strict"] uses: "POST /cluster/checks";
+    "support-bundle" ["", "vienna.tar.gz --site vienna"] uses: "GET /cluster/support-bundle";
 
     "config";
     "config show" ["", "limits"] uses: "GET /settings";

@@ -37,6 +37,7 @@ mod rules;
 pub mod serve;
 mod settings;
 mod site;
+mod support_bundle;
 mod up;
 mod user;
 
@@ -96,6 +97,8 @@ enum Command {
     Config(settings::Command),
     /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and directories, and say what to do
     Doctor(doctor::Doctor),
+    /// Write the versions, settings, health, metrics and recent warnings of all nodes to one archive, without secrets and messages
+    SupportBundle(support_bundle::Collect),
     #[command(subcommand)]
     User(user::Command),
     #[command(subcommand)]
@@ -187,6 +190,7 @@ fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
         Command::Config(command) => settings::run(command),
         Command::Check(file) => serve::check(&file),
         Command::Doctor(options) => doctor::run(&options),
+        Command::SupportBundle(options) => support_bundle::run(&options),
         Command::User(command) => user::run(command),
         Command::Directory(command) => directory::run(command),
         Command::Domain(command) => domain::run(*command),

@@ -24,6 +24,8 @@ pub mod members_file;
 pub mod metrics;
 pub mod proxy_protocol;
 pub mod push;
+pub mod recent_warnings;
+pub mod redaction;
 pub mod resources;
 pub mod retention;
 pub mod sealing;

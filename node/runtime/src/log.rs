@@ -19,7 +19,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
-use super::{audit_log, escape};
+use super::{audit_log, escape, recent_warnings};
 use muster_config::{Log, LogFormat};
 
 /// The length at which a value is cut.
@@ -34,7 +34,12 @@ pub fn start(log: &Log, node: &str) {
     let (level, handle) = reload::Layer::new(filter(&log.level));
     let format = LineFormat { node: node.to_owned(), is_json: matches!(log.format, LogFormat::Json) };
     let audit = AuditCopy(LineFormat { is_json: true, ..format.clone() });
-    if subscriber(level, format, std::io::stderr).with(audit).try_init().is_ok() {
+    if subscriber(level, format, std::io::stderr)
+        .with(audit)
+        .with(recent_warnings::Recorder)
+        .try_init()
+        .is_ok()
+    {
         // Only the first handle belongs to the installed subscriber.
         LEVEL.get_or_init(|| handle);
         std::panic::set_hook(Box::new(log_panic));

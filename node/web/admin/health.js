@@ -3,6 +3,7 @@
 import { call, get } from "./api.js";
 import { h, update } from "./dom.js";
 import { action, attempt, table } from "./parts.js";
+import { supportBundle } from "./support-bundle.js";
 import { ago, plural } from "./words.js";
 
 const expiry = (days) => (days < 0 ? `expired ${plural(-days, "day")} ago` : `in ${plural(days, "day")}`);
@@ -40,6 +41,7 @@ function tasks(nodes) {
 
 export function health(main) {
   let status, report, failure, isChecking = false;
+  const bundle = supportBundle(draw);
 
   /** The probes can take some seconds, so the page does not wait for them. */
   async function check(request) {
@@ -90,7 +92,8 @@ export function health(main) {
             h("td", { class: "wide" }, [...new Set(group.map(({ file }) => file))].map((file) => h("div", null, file))));
         })),
       ],
-      tasks(nodes));
+      tasks(nodes),
+      bundle());
   }
   return { look, every: 10_000 };
 }

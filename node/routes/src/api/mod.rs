@@ -40,6 +40,7 @@ mod rules;
 mod sessions;
 mod settings;
 mod sites;
+mod support_bundle;
 #[cfg(test)]
 mod tests;
 mod totp;
@@ -196,6 +197,8 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/checks" READ => checks::show;
     /// Runs the probes of `muster doctor` now. They take 12 seconds at most.
     post "/cluster/checks" NODES => checks::run;
+    /// An archive with the state of all nodes, without secrets and messages. It needs no store. 429: the node is collecting another one.
+    get "/cluster/support-bundle" READ => support_bundle::collect;
     /// The keys that belong to single nodes, with the source of each. Secrets are not shown.
     get "/cluster/settings" READ => cluster::settings;
     /// The 100 sessions with the most unacknowledged messages. Their clients are disconnected, or do not read.

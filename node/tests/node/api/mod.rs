@@ -191,7 +191,7 @@ fn every_answer_is_as_described() {
     for path in ["/session", "/status", "/cluster", "/audit", "/backups"] {
         api.does("GET", path, path, Value::Null);
     }
-    for topic in ["events", "traffic", "health", "settings", "waiting"] {
+    for topic in ["events", "traffic", "health", "settings", "support-bundle", "waiting"] {
         let path = format!("/cluster/{topic}");
         api.does("GET", &path, &path, Value::Null);
     }

@@ -14,20 +14,25 @@ use super::*;
 use crate::make_private;
 
 impl Scene {
-    fn serve(&self) -> Process {
+    /// Starts `muster serve` with a new log, and does not wait for it.
+    pub(super) fn launch(&self) -> Process {
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
         command.args(["serve", "--config"]).arg(&self.config);
-        let process = Process::start(command, &self.file("log", "")).unwrap();
+        Process::start(command, &self.file("log", "")).unwrap()
+    }
+
+    pub(super) fn serve(&self) -> Process {
+        let process = self.launch();
         self.await_line("INFO", "this node is a member");
         process
     }
 
-    fn log_lines(&self, level: &str, text: &str) -> Vec<String> {
+    pub(super) fn log_lines(&self, level: &str, text: &str) -> Vec<String> {
         let log = std::fs::read_to_string(self.folder.path().join("log")).unwrap();
         log.lines().filter(|line| line.contains(level) && line.contains(text)).map(Into::into).collect()
     }
 
-    fn await_line(&self, level: &str, text: &str) {
+    pub(super) fn await_line(&self, level: &str, text: &str) {
         eventually(|| self.log_lines(level, text).pop().ok_or_else(|| self.log_lines("", "").join("\n")));
     }
 }

@@ -15,6 +15,7 @@ mod manual;
 mod membership;
 mod references;
 mod secrets;
+mod support_bundle;
 
 use std::io::Write;
 use std::net::TcpListener;

@@ -1,0 +1,29 @@
+//! The support bundle of the cluster. The archive is a member of a JSON object, because only JSON passes between sites.
+
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json};
+
+use super::ApiResult;
+use super::error::ApiError;
+use crate::state::Shared;
+use muster_admin::support_bundle::{self, BundleError, NodeSources, SupportBundle};
+
+/// A starting node answers too, because its warnings say why it waits.
+pub(super) async fn collect(shared: Data<Shared>) -> ApiResult<SupportBundle> {
+    let system = shared.system();
+    let sources = NodeSources {
+        system: system.as_ref(),
+        tasks: &shared.tasks,
+        admin: &shared.admin,
+        certificates: &shared.certificates,
+        domains: &shared.stored_domains,
+    };
+
+    support_bundle::collect(&sources).await.map(Json).map_err(|error| {
+        let status = match error {
+            BundleError::Busy => StatusCode::TOO_MANY_REQUESTS,
+            BundleError::Archive(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        ApiError::new(status, error.to_string())
+    })
+}
