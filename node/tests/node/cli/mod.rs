@@ -16,6 +16,7 @@ mod membership;
 mod references;
 mod scheduled_work;
 mod secrets;
+mod support_bundle;
 
 use std::io::Write;
 use std::net::TcpListener;
