@@ -1,4 +1,4 @@
-//! Asks the entities of this node for pages of online accounts, other servers and components.
+//! Asks the entities of this node for their state, and for pages of online accounts, other servers and components.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::component::ComponentConnection;
 use muster_proto::external::{ExternalDomain, Protocol};
+use muster_proto::machine::Clocks;
 use muster_proto::remote_domain::Direction;
 use muster_proto::session::Session;
 use parking_lot::Mutex;
@@ -17,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 use crate::kinds::EntityKind;
 use crate::message::call::{Call, Inspector};
+use crate::requests::RequestError;
 use crate::runtime::clock::now;
 use crate::system::System;
 
@@ -82,6 +84,29 @@ impl System {
         }
         drop(inspect);
         details.await
+    }
+
+    /// Applies a function to the machine of one entity, on the thread of that entity. `None`: the entity does not run on this node.
+    ///
+    /// # Errors
+    /// The entity has not answered within a second.
+    pub async fn inspect<M: EntityKind, T: Send + 'static>(
+        &self,
+        address: &BareJid,
+        read: impl Fn(&M, Clocks) -> T + Send + Sync + 'static,
+    ) -> Result<Option<T>, RequestError> {
+        let (sender, mut results) = mpsc::unbounded_channel();
+        let clocks = self.context().clocks();
+        let inspect: Inspector = Arc::new(move |machine| {
+            if let Some(machine) = machine.downcast_ref::<M>() {
+                // The receiver may have gone after the time limit.
+                let _ = sender.send(read(machine, clocks));
+            }
+        });
+
+        // The channel closes when the call is dropped.
+        self.context().call_if_running(M::ID, address, Call::Inspect(inspect));
+        timeout_at(Instant::now() + INSPECT_TIME_MAX, results.recv()).await.map_err(|_| RequestError::Timeout)
     }
 
     /// A page of the other servers that this node owns or has had an error with.

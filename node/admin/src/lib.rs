@@ -3,6 +3,7 @@
 pub mod archives;
 pub mod backup;
 pub mod cluster_settings;
+pub mod delivery_status;
 pub mod directories;
 pub mod doctor;
 pub mod domains;

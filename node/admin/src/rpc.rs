@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use jid::BareJid;
 use muster_actors::diagnostics::{LoginRecord, TracePage};
 use muster_actors::requests::Request;
 use muster_actors::{LimitedAddress, OnlineAccount, PageRange, PeerStatus, System};
@@ -14,6 +15,7 @@ use muster_proto::session::QueuedMessages;
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
+use super::delivery_status::{InMemory, read_memory};
 use super::{AdminState, doctor, health, member_events, rotation, settings, traffic};
 use muster_config::Config;
 use muster_runtime::certificates::Certificates;
@@ -93,6 +95,9 @@ requests! {
         |node| Ok(doctor::answer_download(&node.system, &node.config, &file).await);
     "longest-queues": LongestQueues -> Vec<QueuedMessages> =
         |node| Ok(node.admin.queued_messages.read(&node.system).await);
+    /// The messages between an account or a room and its contact that the entities of the node hold, without their content.
+    "conversation-in-memory" READ: ConversationInMemory(owner: BareJid, contact: BareJid) -> InMemory =
+        |node| read_memory(&node.system, &owner, &contact).await.map_err(|error| error.to_string());
     /// The number of online accounts, and a page of them.
     "online" READ: Online(range: PageRange) -> (usize, BTreeMap<String, OnlineAccount>) =
         |node| Ok(node.system.online_accounts(&range).await);

@@ -278,6 +278,10 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List or search the archived messages of an account
     "message list JID" ["juliet@example.org --with romeo@example.org"]
         call: "GET /accounts/{jid}/archive", list: "messages", columns: "archive_id time from to body";
+    /// Show where the messages between an account or a room and another address are, without their text
+    "message status JID CONTACT" ["juliet@example.org romeo@example.org", "hall@conference.example.org romeo@example.org --start 2026-01-31T08:00:00Z"]
+        call: "GET /delivery-status/{jid}/{contact}", list: "messages", columns: "time from id state queue error archives explanation",
+        hint: "The list has only the messages that an archive or a queue still knows.\n{notes*}";
     /// Remove one message from the archives of both users
     "message remove JID MESSAGE" ["juliet@example.org 1798465365739000"]
         call: "DELETE /accounts/{jid}/archive/{message}", ask: "Remove the message {message}?", done: "{message}: removed";

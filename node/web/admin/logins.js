@@ -25,6 +25,7 @@ export function withLogins(main, jid, page) {
     update(logins,
       h("h2", null, "Recent logins"),
       may("accounts") && h("p", null, h("a", { href: `#/trace/${encodeURIComponent(jid)}` }, "Trace the stanzas of this account")),
+      h("p", null, h("a", { href: `#/delivery/${encodeURIComponent(jid)}` }, "Show the delivery status of its messages")),
       missing.length > 0 && h("p", { class: "error" }, `No answer from ${missing.join(", ")}. Some records may be missing.`),
       all.length
         ? table("Recent logins", ["Time", "Result", "IP address", "Node", "Connection", "Client"], all.map(row))

@@ -2,6 +2,7 @@
 
 import { logIn, logOut, may, moveOn, pauseAfter, session, whoAmI } from "./api.js";
 import { cluster } from "./cluster.js";
+import { deliveryStatus } from "./delivery-status.js";
 import { directory } from "./directory.js";
 import { h, update } from "./dom.js";
 import { domains } from "./domains.js";
@@ -32,6 +33,7 @@ const PAGES = {
   rooms: { group: "People", title: "Rooms", page: rooms, help: "rooms" },
   directory: { group: "People", title: "Directory", page: directory, help: "directory" },
   reports: { group: "People", title: "Abuse reports", page: reports, help: "dashboard#abuse-reports", isShown: () => may("accounts") },
+  delivery: { group: "People", title: "Delivery status", page: deliveryStatus, help: "troubleshooting#where-is-yesterdays-message" },
   trace: { group: "People", title: "Troubleshooting", page: trace, help: "troubleshooting" },
   settings: { group: "Server", title: "Settings", page: settings, help: "configuration", isShown: forCluster },
   domains: { group: "Server", title: "Domains", page: domains, help: "domains" },

@@ -14,6 +14,7 @@ mod cluster;
 mod connections;
 mod conversations;
 mod credentials;
+mod delivery_status;
 mod diagnostics;
 pub mod directories;
 pub mod domains;
@@ -412,6 +413,8 @@ static OPERATIONS: &[Operation] = operations! {
     get "/reports/{domain}" by_handler(Scope::Accounts) => history::reports;
     /// Closes an abuse report, which deletes it.
     delete "/reports/{domain}/{id}" by_handler(Scope::Accounts) => history::close_report;
+    /// What the archives and queues know about the messages between an account or a room and another address, without their content. The other side needs rights for that address. The request is audited.
+    get "/delivery-status/{jid}/{contact}" by_path(Scope::Read) => delivery_status::show;
     /// The running traces. A trace shows who writes to whom, so the scope is `accounts`.
     get "/traces" by_handler(Scope::Accounts) => diagnostics::traces;
     /// Starts to trace the stanzas of an address on all nodes. 409: too many traces run.

@@ -1,7 +1,7 @@
 //! The OpenAPI 3.1 document. It is generated from `OPERATIONS` and from the signature of each handler.
 
 use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
-use actix_web::{CustomizeResponder, Handler, HttpRequest};
+use actix_web::{CustomizeResponder, Either, Handler, HttpRequest};
 use serde_json::Value;
 use utoipa::openapi::path::{self, Parameter, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
@@ -129,6 +129,13 @@ impl<T: ToSchema, const STATUS: u16> Response for WithStatus<T, STATUS> {
 }
 
 impl<T: Response> Response for CustomizeResponder<T> {
+    fn describe(description: &mut Description<'_>) {
+        T::describe(description);
+    }
+}
+
+/// Only another site gets the second response.
+impl<T: Response, ForSite> Response for Either<T, ForSite> {
     fn describe(description: &mut Description<'_>) {
         T::describe(description);
     }

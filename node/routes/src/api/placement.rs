@@ -72,6 +72,7 @@ impl Placement {
             ("get", "/invitations") => Self::Home("owner"),
             ("post", "/accounts" | "/rooms") => Self::Chosen,
             ("post", "/accounts/import" | "/accounts/link") => Self::Divided,
+            ("get", "/delivery-status/{jid}/{contact}") => Self::Divided,
             ("get", "/accounts" | "/online") => Self::List("accounts"),
             ("get", "/rooms") => Self::List("rooms"),
             (_, "/traces/{id}" | "/invitations/{token}") => Self::Holder,

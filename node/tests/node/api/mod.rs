@@ -2,6 +2,7 @@
 
 mod content;
 mod dashboard;
+mod delivery_status;
 mod diagnostics;
 mod domains;
 mod failover;

@@ -54,6 +54,7 @@ const STEPS: &[(&str, &str)] = &[
     ("invitation list", " paris@capulet.lit kin\n"),
     ("message send juliet@capulet.lit Hist!", "sent: "),
     ("message list juliet@capulet.lit --search hist", "Hist!"),
+    ("message status juliet@capulet.lit capulet.lit", " waiting offline juliet@capulet.lit\n"),
     ("user set-profile juliet@capulet.lit --name Jule", "changed"),
     ("user profile juliet@capulet.lit", "Jule"),
     ("user show juliet@capulet.lit", "waiting 1\n"),
