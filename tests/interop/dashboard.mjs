@@ -198,6 +198,19 @@ await press("Delete", "dialog");
 await sees('p:text-is("There is no group yet.")');
 console.log("they create a group, and a member sees the other one at once");
 
+romeo.send("<message to='nobody@localhost' type='chat' id='lost'><body>nightingale</body></message>");
+await romeo.expect("service-unavailable");
+await open("delivery");
+await page.fill("input[name=first]", "romeo");
+await page.fill("input[name=second]", "nobody");
+await page.fill("input[name=start]", "2020-01-01T00:00");
+await press("Show messages");
+await sees('tr:has-text("lost") :text("refused: service-unavailable")');
+await sees('li:has-text("nobody@localhost does not exist")');
+assert.doesNotMatch(await page.textContent("main"), /nightingale/);
+await inspect("delivery-status");
+console.log("they see why a message was refused, and do not see its text");
+
 await open("rooms");
 await press("Create a room");
 await page.fill("dialog input[name=name]", HTML);

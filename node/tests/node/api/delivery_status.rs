@@ -1,5 +1,6 @@
 //! The delivery status of messages, with real clients. No answer may contain their content.
 
+use std::io::Write;
 use std::process::Command;
 
 use muster_actors::storage::Batch;
@@ -143,7 +144,7 @@ fn no_part_of_a_message_or_of_an_error_is_shown() {
 }
 
 #[test]
-fn a_tenant_sees_only_its_own_side_and_each_request_is_audited() {
+fn a_tenant_sees_only_its_own_side() {
     let api = node("");
     api.add_users();
     let mut juliet = api.bind(JULIET, "balcony");
@@ -169,14 +170,6 @@ fn a_tenant_sees_only_its_own_side_and_each_request_is_audited() {
     let page = api.expect_status(ROMEO, JULIET, &["juliet a sent juliet", refused]);
     assert!(has_note(&page, &format!("{ROMEO} does not exist")), "{page}");
     assert_eq!(as_tenant(JULIET, ROMEO).1, before);
-
-    eventually(|| {
-        let audit = api.does("GET", "/audit", "/audit?limit=1000", Value::Null);
-        let entries = audit.as_object().unwrap().values().filter_map(Value::as_array).flatten();
-        let words = ["token tenant", "delivery status read", JULIET, ROMEO];
-        let is_found = entries.map(Value::to_string).any(|entry| words.iter().all(|it| entry.contains(it)));
-        is_found.then_some(()).ok_or(audit.to_string())
-    });
 }
 
 #[test]
@@ -234,7 +227,15 @@ fn a_room_lists_the_messages_of_one_author() {
 fn a_message_waits_for_another_server() {
     // This server accepts the connection, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let api = node(&format!("[[peer]]\nname = 'mantua.lit'\naddress = '{}'\n", silent.local_addr().unwrap()));
+    let signed =
+        rcgen::generate_simple_self_signed(["capulet.lit", "montague.lit"].map(String::from)).unwrap();
+    let mut pem = tempfile::NamedTempFile::new().unwrap();
+    write!(pem, "{}{}", signed.cert.pem(), signed.signing_key.serialize_pem()).unwrap();
+    let api = node(&format!(
+        "[tls]\ncertificate = {pem:?}\nkey = {pem:?}\n[[peer]]\nname = 'mantua.lit'\naddress = '{}'\n",
+        silent.local_addr().unwrap(),
+        pem = pem.path(),
+    ));
     api.add_users();
     let mut juliet = api.bind(JULIET, "balcony");
     send(&mut juliet, &[message("friar@mantua.lit", "a"), message("other@mantua.lit", "b")].concat());
@@ -337,7 +338,7 @@ fn each_node_finds_an_unacknowledged_message_also_after_its_owner_has_stopped() 
 #[ignore = "slow: make test-all"]
 fn each_site_supplies_its_side_and_a_cut_leaves_the_message_in_the_outbox() {
     let mut secret = tempfile::NamedTempFile::new().unwrap();
-    std::io::Write::write_all(&mut secret, PASSWORD.repeat(4).as_bytes()).unwrap();
+    secret.write_all(PASSWORD.repeat(4).as_bytes()).unwrap();
     let addresses = [free_address(), free_address()];
     let environment = [("MUSTER_AUTH__SECRET_FILE".to_owned(), secret.path().display().to_string())];
     let [verona, mut mantua] = addresses.map(|address| {

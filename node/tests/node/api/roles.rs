@@ -395,6 +395,11 @@ fn the_audit_log_names_every_account() {
         api.send(&vec![("authorization", api.token.clone())], &format!("GET {path}"));
         assert!(is_logged("node token", path));
     }
+    api.send(
+        &vec![("authorization", api.token.clone())],
+        "GET /delivery-status/read@capulet.lit/a@mantua.lit",
+    );
+    assert!(is_logged("delivery status read", "read@capulet.lit a@mantua.lit"));
     let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
     let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(succeeds(
