@@ -112,6 +112,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
+    ("GET /delivery-status/{jid}/{contact}", "user2@capulet.lit", READERS),
     ("GET /directories", "", ALL_READERS),
     ("GET /directories/{domain}", "", READERS),
     ("POST /directories/{domain}/sync {}", "", "capulet appointed accounts"),
@@ -394,6 +395,11 @@ fn the_audit_log_names_every_account() {
         api.send(&vec![("authorization", api.token.clone())], &format!("GET {path}"));
         assert!(is_logged("node token", path));
     }
+    api.send(
+        &vec![("authorization", api.token.clone())],
+        "GET /delivery-status/read@capulet.lit/a@mantua.lit",
+    );
+    assert!(is_logged("delivery status read", "read@capulet.lit a@mantua.lit"));
     let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
     let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(succeeds(
