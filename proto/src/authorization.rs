@@ -27,12 +27,24 @@ pub enum Scope {
     Content,
     /// Drain and remove nodes, and kill nodes of a development cluster.
     Nodes,
+    /// Add, limit, suspend and resume tenants, and read their usage. It gives no right over accounts or rooms.
+    Domains,
+    /// See the state, sessions and logins of accounts, trace their messages without text, and have a password link sent.
+    Support,
 }
 
 impl Scope {
     /// All scopes. A token that has them all is equal to an administrator of the cluster.
-    pub const ALL: [Self; 6] =
-        [Self::Read, Self::Accounts, Self::Rooms, Self::Messages, Self::Content, Self::Nodes];
+    pub const ALL: [Self; 8] = [
+        Self::Read,
+        Self::Accounts,
+        Self::Rooms,
+        Self::Messages,
+        Self::Content,
+        Self::Nodes,
+        Self::Domains,
+        Self::Support,
+    ];
 
     /// The name in the file of tokens and in the API.
     pub fn name(self) -> &'static str {
@@ -43,7 +55,14 @@ impl Scope {
             Self::Messages => "messages",
             Self::Content => "content",
             Self::Nodes => "nodes",
+            Self::Domains => "domains",
+            Self::Support => "support",
         }
+    }
+
+    /// Whether the administrators of a domain have this scope in their domain.
+    pub fn is_for_domain_admins(self) -> bool {
+        !matches!(self, Self::Content | Self::Nodes | Self::Domains)
     }
 }
 
@@ -205,7 +224,9 @@ impl Options {
                     Target::Address(address) => address.domain().as_str(),
                 };
                 let is_own = self.domains.find(name).is_some_and(|(domain, _)| domain.name == own);
-                let is_usable = is_own && scope != Scope::Nodes && self.unavailability(own).is_none();
+                // A tenant must not raise its own quota.
+                let is_for_operator = matches!(scope, Scope::Nodes | Scope::Domains);
+                let is_usable = is_own && !is_for_operator && self.unavailability(own).is_none();
                 (false, is_usable && scopes.contains(&scope))
             }
             Principal::Client(Requester { has_main_login: false, .. }) => return false,
@@ -218,12 +239,14 @@ impl Options {
         let account = principal.account();
         let is_admin_of = |domain: &Domain| account.is_some_and(|it| self.is_domain_admin(it, domain));
         let is_admin_at = |name| self.domains.find(name).is_some_and(|(domain, _)| is_admin_of(&domain));
-        let has_scope_in =
-            |name| has_scope || (!matches!(scope, Scope::Nodes | Scope::Content) && is_admin_at(name));
+        let has_scope_in = |name| has_scope || (scope.is_for_domain_admins() && is_admin_at(name));
         let is_inactive = |account: &BareJid| self.unavailability(account.domain().as_str()).is_some();
         match target {
             _ if account.is_some_and(is_inactive) => false,
             _ if is_cluster_admin => true,
+            _ if scope == Scope::Support && account.is_some_and(|it| self.is_helpdesk_for(it, target)) => {
+                true
+            }
             Target::Cluster => has_scope,
             Target::Domain(name) => has_scope_in(name),
             Target::Address(address) if scope == Scope::Read => has_scope_in(address.domain().as_str()),
@@ -234,7 +257,31 @@ impl Options {
                 has_scope_in(address.domain().as_str())
                     && !self.is_cluster_admin(address)
                     && (views_too || !self.is_viewer(address))
+                    && !self.groups.has_role(address, Role::ClusterHelpdesk)
+                    && (!self.groups.has_role(address, Role::DomainHelpdesk)
+                        || is_admin_at(address.domain().as_str()))
                     && self.administered_by(address).iter().all(|domain| is_admin_of(domain))
+            }
+        }
+    }
+
+    /// Whether a helpdesk role gives this account [`Scope::Support`] on a target. It never does on an account with a role.
+    fn is_helpdesk_for(&self, account: &BareJid, target: Target<'_>) -> bool {
+        let is_for_cluster = self.groups.has_role(account, Role::ClusterHelpdesk);
+        let is_own = |name: &str| {
+            self.domains.find(name).is_some_and(|(domain, _)| domain.name == account.domain().as_str())
+        };
+        let serves = |name: &str| {
+            is_for_cluster || (is_own(name) && self.groups.has_role(account, Role::DomainHelpdesk))
+        };
+
+        match target {
+            Target::Cluster => is_for_cluster,
+            Target::Domain(name) => serves(name),
+            Target::Address(address) => {
+                let name = address.domain().as_str();
+                // The roles in an inactive domain are unknown.
+                serves(name) && self.unavailability(name).is_none() && !self.has_role(address)
             }
         }
     }
@@ -284,9 +331,18 @@ impl Options {
             || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))
     }
 
-    /// Whether an address is that of an administrator or a viewer. The account need not exist.
+    /// Whether an address is that of an administrator, a viewer or a member of a helpdesk. The account need not exist.
     pub fn has_role(&self, account: &BareJid) -> bool {
-        self.is_cluster_admin(account) || self.is_viewer(account) || !self.administered_by(account).is_empty()
+        self.has_cluster_role(account)
+            || self.groups.has_role(account, Role::DomainHelpdesk)
+            || !self.administered_by(account).is_empty()
+    }
+
+    /// Whether an address has a role that covers all domains.
+    pub fn has_cluster_role(&self, account: &BareJid) -> bool {
+        self.is_cluster_admin(account)
+            || self.is_viewer(account)
+            || self.groups.has_role(account, Role::ClusterHelpdesk)
     }
 
     /// The domains that name this account as an administrator. A domain can appear twice.

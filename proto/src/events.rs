@@ -77,6 +77,8 @@ pub enum EventKind {
     PushNeeded,
     /// A rule or its filter has stopped a stanza. Each journal gets these events.
     Refused,
+    /// A user should get a password link. The link is a secret, so this event enters no queue, and only webhooks get it.
+    PasswordLink,
 }
 
 /// The events that one receiver gets.

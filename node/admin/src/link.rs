@@ -10,7 +10,6 @@ use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::sasl::bearer::BearerSupport;
 use muster_proto::sasl::{Credentials, External, Source};
-use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -248,9 +247,7 @@ impl Linker<'_> {
     fn check_roles(&self, jid: &BareJid, new: &Credentials) -> Result<(), UserError> {
         let (options, domain) = (self.users.host.options(), jid.domain().as_str());
         let Some(user) = new.external.as_ref().filter(|_| options.is_reserved(jid)) else { return Ok(()) };
-        let has_outside_role = options.roles.admins.contains(jid)
-            || options.roles.viewers.contains(jid)
-            || options.role_allows(Principal::Account(jid, SiteId::PRIMARY), Scope::Read, Target::Cluster)
+        let has_outside_role = options.has_cluster_role(jid)
             || options.administered_by(jid).iter().any(|other| other.name != domain);
         if has_outside_role && options.domain(domain).is_some_and(|domain| domain.is_stored) {
             return Err(refusal(

@@ -45,9 +45,19 @@ struct Record {
     /// The site at which the issuer has made the request.
     site: Option<SiteId>,
     api_token: Option<IssuingToken>,
+    recipient: Recipient,
 }
 
-/// The creator of a link. The link works only while its creator could set the password directly.
+/// The party that gets a new link, and could use it to take over the account.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Recipient {
+    /// The issuer, who needs [`Scope::Accounts`].
+    Issuer,
+    /// Only the operator's webhooks, which pass it to the user. So [`Scope::Support`] is sufficient for the issuer.
+    Webhook,
+}
+
+/// The creator of a link. The link works only while its creator could create it again.
 #[derive(Serialize, Deserialize)]
 enum Issuer {
     /// A program, with the names of its scopes.
@@ -56,11 +66,25 @@ enum Issuer {
     Account(String, String),
 }
 
-/// Creates a link, which replaces an earlier one. The caller has checked the rights of `issuer`.
+/// Creates a link for its issuer, which replaces an earlier one. The caller has checked the rights of `issuer`.
 ///
 /// # Errors
 /// The account does not exist, is disabled, or is managed in another system.
 pub async fn create(
+    users: &Users,
+    jid: &str,
+    issuer: Principal<'_>,
+    api_token: Option<IssuingToken>,
+) -> Result<PasswordLink, UserError> {
+    create_for(Recipient::Issuer, users, jid, issuer, api_token).await
+}
+
+/// As [`create`], for any recipient. The caller must show the link only to that recipient.
+///
+/// # Errors
+/// Those of [`create`].
+pub async fn create_for(
+    recipient: Recipient,
     users: &Users,
     jid: &str,
     issuer: Principal<'_>,
@@ -89,7 +113,7 @@ pub async fn create(
         }
     };
     let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
-    let record = Record { hash: hash(&token), expires, issuer, site, api_token };
+    let record = Record { hash: hash(&token), expires, issuer, site, api_token, recipient };
     host.write(vec![DASHBOARD_SESSIONS.with(Codec::JSON).set(&token.account, FIELD, &record)]).await?;
     let base = domain.as_ref().map_or("", |domain| domain.web_url.trim_end_matches('/'));
     Ok(PasswordLink { url: format!("{base}/password/{token}"), expires: datetime::stamp(expires) })
@@ -115,8 +139,10 @@ pub async fn is_valid(
         return Ok(false);
     }
     let site = record.site.unwrap_or(SiteId::PRIMARY);
+    let is_hidden_from_issuer = record.recipient == Recipient::Webhook;
     let allows = |issuer: Principal<'_>| {
-        host.options().allows(issuer, Scope::Accounts, Target::Address(&token.account))
+        let has = |scope| host.options().allows(issuer, scope, Target::Address(&token.account));
+        has(Scope::Accounts) || (is_hidden_from_issuer && has(Scope::Support))
     };
     Ok(match record.issuer {
         Issuer::Token(names) => {

@@ -130,6 +130,9 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// Create a link at which a user chooses a new password; it works once, for 24 hours
     "user reset-link JID" ["juliet@example.org"]
         call: "POST /accounts/{jid}/password-link", offline: Some(user::reset_link), print: Some(user::print_link);
+    /// Create such a link, and post it to the webhook that passes it to the user. The link is not shown
+    "user send-reset-link JID" ["juliet@example.org"]
+        call: "POST /accounts/{jid}/password-link/send", done: "{jid}: the webhook has accepted a link, valid until {expires}";
     /// Remove the TOTP secret of an administrator, who then enrols again at the next login to the dashboard
     "user reset-totp JID" ["juliet@example.org"]
         call: "DELETE /accounts/{jid}/totp", offline: Some(user::reset_totp), ask: "Remove the TOTP secret of {jid}?",

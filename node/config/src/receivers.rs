@@ -190,6 +190,13 @@ pub(super) fn check(
         if stream.key.is_empty() {
             errors.at(&path("key"), "is empty", "name the key of the stream, for example muster:events");
         }
+        if stream.events.contains(&EventKind::PasswordLink) {
+            errors.at(
+                &path("events"),
+                "has password_link, which a stream would store",
+                "use a webhook for it",
+            );
+        }
         if stream.length_max == 0 {
             errors.at(&path("length_max"), "would keep no event", "set it to the number of events to keep");
         }

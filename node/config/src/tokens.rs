@@ -50,7 +50,7 @@ pub fn scopes(names: &str) -> Result<Vec<Scope>, String> {
     let scope = |name: &str| {
         let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);
         known.ok_or_else(|| {
-            format!("{name:?} is not a scope: read, accounts, rooms, messages, content, nodes, or all")
+            format!("{name:?} is not a scope: read, accounts, rooms, messages, content, nodes, domains, support, or all")
         })
     };
     if names == "all" { Ok(Scope::ALL.to_vec()) } else { names.split(',').map(scope).collect() }

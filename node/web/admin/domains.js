@@ -49,7 +49,7 @@ function all(main) {
     await attempt(whoAmI);
     location.hash = `#${at(made.name)}`;
   };
-  update(main, h("div", { class: "title" }, h("h1", null, "Domains"), action("nodes", "Add a domain", add, "main")));
+  update(main, h("div", { class: "title" }, h("h1", null, "Domains"), action("domains", "Add a domain", add, "main")));
   main.append(shown.search, shown.body);
   return { look: shown.look, every: 5_000 };
 }
@@ -119,9 +119,9 @@ function domain(main, name) {
       h("div", { class: "title" }, h("h1", null, one.name), one.source === "store" && one.state !== "removing" && h("span", { class: "buttons" },
         action("accounts", "Settings", change(forms.settings)),
         action("accounts", "Certificate", change(forms.certificate)),
-        action("nodes", "Quota", change(forms.quota)),
+        action("domains", "Quota", change(forms.quota)),
         action("nodes", "Provider", change(forms.provider)),
-        one.state === "active" ? action("nodes", "Suspend", suspend, "danger") : action("nodes", "Resume", resume, "main"),
+        one.state === "active" ? action("domains", "Suspend", suspend, "danger") : action("domains", "Resume", resume, "main"),
         action("nodes", "Remove", remove, "danger"))),
       one.problem && h("p", { class: "error", role: "alert" }, `This domain cannot be loaded: ${one.problem}.`),
       one.source === "file" && h("p", { class: "soft" }, "The nodes have this domain in their files. ",

@@ -6,7 +6,10 @@ import { list } from "./list.js";
 import { action, ask, chooser, confirm, facts, heading } from "./parts.js";
 import { count, items, plural } from "./words.js";
 
-const ROLES = { none: "none", viewer: "viewer of the cluster", "domain-admin": "administrator of the domain", "cluster-admin": "administrator of the cluster" };
+const ROLES = {
+  none: "none", viewer: "viewer of the cluster", "domain-admin": "administrator of the domain", "cluster-admin": "administrator of the cluster",
+  "domain-helpdesk": "helpdesk of the domain", "cluster-helpdesk": "helpdesk of all domains",
+};
 
 const at = (...parts) => `/groups/${parts.map(encodeURIComponent).join("/")}`;
 

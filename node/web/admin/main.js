@@ -20,19 +20,21 @@ import { users } from "./users.js";
 
 /** The administrator of a domain does not see the pages about the cluster. */
 const forCluster = () => session.cluster;
-/** `help` is a page of the manual. */
+/** The helpdesk has the scope `support`, and not `read`. */
+const alsoForHelpdesk = () => may("read") || may("support");
+/** `help` is a page of the manual. A page without `isShown` needs the scope `read`. */
 const PAGES = {
   cluster: { group: "Status", title: "Cluster", page: cluster, help: "operations", isShown: forCluster },
   sites: { group: "Status", title: "Sites", page: sites, help: "sites", isShown: () => session.cluster && session.site },
   health: { group: "Status", title: "Health", page: health, help: "doctor", isShown: forCluster },
   traffic: { group: "Status", title: "Traffic", page: traffic, help: "monitoring", isShown: forCluster },
   servers: { group: "Status", title: "Servers", page: servers, help: "federation", isShown: forCluster },
-  users: { group: "People", title: "Users", page: users, help: "accounts" },
+  users: { group: "People", title: "Users", page: users, help: "accounts", isShown: alsoForHelpdesk },
   groups: { group: "People", title: "Groups", page: groups, help: "groups" },
   rooms: { group: "People", title: "Rooms", page: rooms, help: "rooms" },
   directory: { group: "People", title: "Directory", page: directory, help: "directory" },
   reports: { group: "People", title: "Abuse reports", page: reports, help: "dashboard#abuse-reports", isShown: () => may("accounts") },
-  trace: { group: "People", title: "Troubleshooting", page: trace, help: "troubleshooting" },
+  trace: { group: "People", title: "Troubleshooting", page: trace, help: "troubleshooting", isShown: alsoForHelpdesk },
   settings: { group: "Server", title: "Settings", page: settings, help: "configuration", isShown: forCluster },
   domains: { group: "Server", title: "Domains", page: domains, help: "domains" },
   tokens: { group: "Server", title: "API tokens", page: tokens, help: "api", isShown: forCluster },
@@ -44,7 +46,7 @@ const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
-const pages = () => Object.keys(PAGES).filter((name) => !PAGES[name].isShown || PAGES[name].isShown());
+const pages = () => Object.keys(PAGES).filter((name) => (PAGES[name].isShown ? PAGES[name].isShown() : may("read")));
 
 function place() {
   const [, name, entry, view] = location.hash.split("/");
@@ -140,7 +142,7 @@ function enter() {
     },
   },
   h("h1", null, "Muster"),
-  h("p", { class: "soft" }, "Log in with the account of an administrator."),
+  h("p", { class: "soft" }, "Log in with the account of an administrator, or of the helpdesk."),
   h("label", null, "Address", h("input", { name: "jid", autocomplete: "username", autocapitalize: "none", spellcheck: "false", required: true })),
   h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password", required: true })),
   secondFactor, error, submit);

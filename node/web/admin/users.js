@@ -6,7 +6,7 @@ import { groupLink } from "./groups.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
 import { withLogins } from "./logins.js";
-import { action, ask, attempt, confirm, facts, heading, showLink, table, views } from "./parts.js";
+import { action, ask, attempt, confirm, facts, heading, manual, showLink, table, views } from "./parts.js";
 import { ago, count, date, plural } from "./words.js";
 
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
@@ -28,8 +28,8 @@ function showFieldsOfSource({ target: { form, value } }) {
 /** An entry with an @ is an account; the others are views of many. */
 export function users(main, entry) {
   if (entry?.includes("@")) return withLogins(main, entry, user);
-  if (entry === "online") return online(main);
-  if (entry === "waiting") return waiting(main);
+  if (entry === "online" && may("read")) return online(main);
+  if (entry === "waiting" && may("read")) return waiting(main);
   if (entry === "invitations" && may("accounts")) return invited(main);
   return all(main, entry === "disabled");
 }
@@ -37,7 +37,7 @@ export function users(main, entry) {
 const head = (view, ...buttons) => [
   heading("Users", buttons),
   views("Users", `#/users${view}`,
-    ["#/users", "All"], ["#/users/online", "Online"], ["#/users/disabled", "Disabled"], ["#/users/waiting", "Queued messages"],
+    ["#/users", "All"], may("read") && ["#/users/online", "Online"], ["#/users/disabled", "Disabled"], may("read") && ["#/users/waiting", "Queued messages"],
     may("accounts") && ["#/users/invitations", "Invitations"]),
 ];
 
@@ -161,8 +161,8 @@ function user(main, jid) {
     // The messages of a large archive are counted once.
     const seen = await get(`${at(jid)}?archive=${!account}`);
     account = { archived: account?.archived, ...seen };
-    roster ??= (await get(`${at(jid)}/roster`)).contacts;
-    groups ??= (await get(`${at(jid)}/groups`)).groups;
+    roster ??= may("read") ? (await get(`${at(jid)}/roster`)).contacts : [];
+    groups ??= may("read") ? (await get(`${at(jid)}/groups`)).groups : [];
     draw();
   }
 
@@ -193,6 +193,12 @@ function user(main, jid) {
     await showLink("Password reset link", text, new URL(link.url, location.origin).href);
   };
 
+  const sendPasswordLink = () => ask({
+    title: `Send a reset link to ${jid}?`, button: "Send", done: "The link was passed on for delivery.",
+    text: "The user gets the link at the mail address or phone number that your organisation has on record. It works once, for 24 hours.",
+    work: () => call("POST", `${at(jid)}/password-link/send`),
+  });
+
   const remove = async () => {
     const text = "The account, its messages, contacts, files and settings are deleted, and its contacts are notified. This cannot be undone.";
     if (await confirm(`Delete ${jid}?`, text, "Delete", "DELETE", at(jid), `${jid} was deleted.`)) location.hash = "#/users";
@@ -204,16 +210,19 @@ function user(main, jid) {
       h("p", null, h("a", { href: "#/users" }, "Users")),
       h("div", { class: "title" },
         h("h1", null, jid),
-        may("accounts") && h("div", { class: "buttons" },
+        may("support") && h("div", { class: "buttons" },
           action("accounts", "Change source", () => changeSource(jid, account.source).then(look)),
           !account.source && action("accounts", "Password", password),
           !account.source && account.enabled && action("accounts", "Reset link", passwordLink),
+          !account.source && account.enabled && session.sends_password_links && action("support", "Send reset link", sendPasswordLink),
           clients.length > 0 && action("accounts", "Disconnect", () => disconnect(jid).then(look)),
           account.enabled
             ? action("accounts", "Disable", () => change({ enabled: false }, "The account was disabled."))
             : action("accounts", "Enable", () => change({ enabled: true }, "The account was enabled.")),
           action("accounts", "Delete", remove, "danger"))),
       !account.enabled && h("p", { class: "error" }, "This account is disabled. Logins are refused."),
+      may("support") && !may("accounts") && !session.sends_password_links
+        && h("p", { class: "soft" }, "You can send reset links after an administrator has ", manual("security#the-helpdesk", "added a webhook for them"), "."),
       facts(
         ["source", sourceOf(account)],
         ["state", stateOf(account)],

@@ -82,6 +82,10 @@ pub enum Role {
     DomainAdmin,
     /// Administers the nodes and all domains.
     ClusterAdmin,
+    /// Has only [`Scope::Support`], in the domain of the group.
+    DomainHelpdesk,
+    /// Has only [`Scope::Support`], in all domains.
+    ClusterHelpdesk,
 }
 
 /// A member of a group.
@@ -189,15 +193,13 @@ impl Options {
     /// The principal must have everything that the group grants. For a change of settings, ask for the old and the new ones.
     pub fn may_change_group(&self, principal: Principal<'_>, id: &GroupId, group: &Group) -> bool {
         let has_all = |target| {
-            let is_needed = |scope: &Scope| {
-                !matches!(scope, Scope::Nodes | Scope::Content) || matches!(target, Target::Cluster)
-            };
+            let is_needed = |scope: &Scope| scope.is_for_domain_admins() || matches!(target, Target::Cluster);
             Scope::ALL.into_iter().filter(is_needed).all(|scope| self.allows(principal, scope, target))
         };
         let has_role = match group.role {
             None => true,
-            Some(Role::DomainAdmin) => has_all(Target::Domain(&id.domain)),
-            Some(Role::Viewer | Role::ClusterAdmin) => has_all(Target::Cluster),
+            Some(Role::DomainAdmin | Role::DomainHelpdesk) => has_all(Target::Domain(&id.domain)),
+            Some(Role::Viewer | Role::ClusterAdmin | Role::ClusterHelpdesk) => has_all(Target::Cluster),
         };
         has_role
             && self.allows(principal, Scope::Accounts, Target::Domain(&id.domain))

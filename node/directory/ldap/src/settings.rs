@@ -101,6 +101,10 @@ pub struct Settings {
     pub cluster_admin_groups: Vec<String>,
     /// The groups whose members may read the data of the cluster.
     pub viewer_groups: Vec<String>,
+    /// The groups whose members are the helpdesk of the domain.
+    pub helpdesk_groups: Vec<String>,
+    /// The groups whose members are the helpdesk of all domains.
+    pub cluster_helpdesk_groups: Vec<String>,
 }
 
 impl Default for Settings {
@@ -137,6 +141,8 @@ impl Default for Settings {
             admin_groups: Vec::new(),
             cluster_admin_groups: Vec::new(),
             viewer_groups: Vec::new(),
+            helpdesk_groups: Vec::new(),
+            cluster_helpdesk_groups: Vec::new(),
         }
     }
 }

@@ -92,13 +92,15 @@ impl<N: Node> Pass<'_, N> {
         let (settings, mut roles) = (self.settings, HashMap::new());
         let is_stored = self.host.options().domain(self.domain).is_none_or(|domain| domain.is_stored);
         for (role, key, names) in [
+            (Role::DomainHelpdesk, "helpdesk_groups", &settings.helpdesk_groups),
+            (Role::ClusterHelpdesk, "cluster_helpdesk_groups", &settings.cluster_helpdesk_groups),
             (Role::Viewer, "viewer_groups", &settings.viewer_groups),
             (Role::DomainAdmin, "admin_groups", &settings.admin_groups),
             (Role::ClusterAdmin, "cluster_admin_groups", &settings.cluster_admin_groups),
         ] {
             for name in names {
                 let problem = match graph.named(name)[..] {
-                    _ if is_stored && role != Role::DomainAdmin => {
+                    _ if is_stored && !matches!(role, Role::DomainAdmin | Role::DomainHelpdesk) => {
                         "Only a domain of the configuration file can give roles in the cluster"
                     }
                     [position] => {

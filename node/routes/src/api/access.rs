@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
-use super::{Operation, Scope, ScopeLevel, placement, sessions};
+use super::{Operation, Permission, Scope, ScopeLevel, placement, sessions};
 use crate::forwarding::{Forwarded, calling_site};
 use crate::state::Shared;
 use muster_config::{Config, Service, tokens};
@@ -34,6 +34,9 @@ const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
 const CALLERS_MAX: usize = 10_000;
 /// The number of requests that the administrators and tokens of one domain can have in progress.
 const TENANT_REQUESTS_MAX: usize = 16;
+/// The number of password links that a node posts to webhooks at once, and the share of one domain. Each needs a thread.
+const LINK_REQUESTS_MAX: usize = 32;
+const DOMAIN_LINK_REQUESTS_MAX: usize = 8;
 
 /// The configuration of access.
 pub(crate) struct Access {
@@ -43,6 +46,8 @@ pub(crate) struct Access {
     pub(crate) cluster_directory: Option<PathBuf>,
     buckets: Mutex<HashMap<String, TokenBucket>>,
     tenant_requests: KeyedSemaphore<String>,
+    /// The password links that wait for a webhook, by domain.
+    pub(super) link_requests: KeyedSemaphore<String>,
     since: Instant,
 }
 
@@ -53,6 +58,7 @@ impl Access {
             cluster_directory: config.admin.cluster_directory.clone(),
             buckets: Mutex::default(),
             tenant_requests: KeyedSemaphore::new(usize::MAX, TENANT_REQUESTS_MAX),
+            link_requests: KeyedSemaphore::new(LINK_REQUESTS_MAX, DOMAIN_LINK_REQUESTS_MAX),
             since: Instant::now(),
         }
     }
@@ -82,10 +88,11 @@ pub(super) async fn check(
     if let Err(refused) = super::idempotency::check(operation, request.request()) {
         return Ok(request.into_response(refused.error_response()));
     }
-    let Some((scope, extent)) = operation.permission else {
+    let permission = operation.permission;
+    if permission.is_public() {
         return Ok(next.call(request).await?.map_into_boxed_body());
-    };
-    let caller = match admit(scope, request.request()).await {
+    }
+    let caller = match admit(permission, request.request()).await {
         Ok(caller) => caller,
         Err(refused) => return Ok(request.into_response(refused.error_response())),
     };
@@ -101,7 +108,7 @@ pub(super) async fn check(
         Some(_) => format!("{}{}", super::PATH, operation.path),
         None => request.path().to_owned(),
     };
-    let authorization = authorize(&caller, scope, extent, request.request()).await;
+    let authorization = authorize(&caller, permission, request.request()).await;
     request.extensions_mut().insert(caller.clone());
     let sender = caller.clone();
     let answer = async move {
@@ -110,7 +117,7 @@ pub(super) async fn check(
             Err(refused) => Ok(request.into_response(refused.error_response())),
         }
     };
-    if method == Method::GET && scope != Scope::Content {
+    if method == Method::GET && !permission.admits(Scope::Content) {
         let answer = answer.await?;
         if caller.has_record() {
             caller.audit(peer, &method, &path, answer.status());
@@ -142,16 +149,17 @@ fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit
     )
 }
 
-async fn authorize(
-    caller: &Caller,
-    scope: Scope,
-    extent: ScopeLevel,
-    request: &HttpRequest,
-) -> Result<(), ApiError> {
-    if !caller.has_scope(scope) {
-        return Err(caller.forbidden(&format!("it needs the scope {:?}", scope.name())));
+async fn authorize(caller: &Caller, permission: Permission, request: &HttpRequest) -> Result<(), ApiError> {
+    let lacks_all = permission.is_for_full_tokens() && caller.is_limited_token();
+    if lacks_all || !caller.has_required_scope() {
+        let names = match caller.session() {
+            Some(_) => Vec::from_iter(permission.account_scopes().into_iter().map(Scope::name)),
+            None => permission.token_scope_names(),
+        };
+        return Err(caller.forbidden(&format!("it needs the scope \"{}\"", names.join("\" or \""))));
     }
-    match extent {
+
+    match permission.level {
         ScopeLevel::Cluster => caller.require(Target::Cluster),
         ScopeLevel::Path => {
             let path = Path::<PathAddress>::extract(request).await;
@@ -161,12 +169,12 @@ async fn authorize(
     }
 }
 
-async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
+async fn admit(permission: Permission, request: &HttpRequest) -> Result<Caller, ApiError> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
     let caller = Caller::new(
-        identify(shared, scope, request).await?,
+        identify(shared, permission, request).await?,
         calling_site(request),
-        scope,
+        permission,
         shared.settings.options(),
     );
     // Another site chooses the names of its callers, and must not use up the requests of local ones.
@@ -181,7 +189,11 @@ async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> 
     Ok(caller)
 }
 
-async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Result<Credential, ApiError> {
+async fn identify(
+    shared: &Shared,
+    permission: Permission,
+    request: &HttpRequest,
+) -> Result<Credential, ApiError> {
     let forwarded = request.extensions().get::<Forwarded>().and_then(|forwarded| forwarded.0.clone());
     if let Some(caller) = forwarded {
         return Ok(caller.into());
@@ -194,7 +206,7 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
         }
         return identify_token(shared, presented.trim(), header(USER_HEADER).unwrap_or_default());
     }
-    let session = sessions::current(shared, scope, request).await?;
+    let session = sessions::current(shared, permission, request).await?;
     if *request.method() == Method::GET {
         return Ok(Credential::Session(session));
     }

@@ -14,6 +14,7 @@ use muster_proto::options::Options;
 use muster_proto::revisions::Revision;
 use muster_proto::site::SiteId;
 
+use super::Permission;
 use super::error::ApiError;
 use muster_admin::sessions::SessionToken;
 use muster_admin::site_calls::KnownCaller;
@@ -51,8 +52,8 @@ pub(super) struct Caller {
     pub(super) site: SiteId,
     /// The other site that has passed the request on. The audit log needs it, because a join changes the id of this site.
     from: Option<SiteId>,
-    /// The scope of the requested operation.
-    scope: Scope,
+    /// The scopes of the requested operation. Each of them is sufficient.
+    scopes: Vec<Scope>,
     options: Arc<Options>,
     /// The addresses that the request acts on. Clones share them.
     subjects: Rc<RefCell<Vec<BareJid>>>,
@@ -65,11 +66,15 @@ impl Caller {
     pub(super) fn new(
         credential: Credential,
         from: Option<SiteId>,
-        scope: Scope,
+        permission: Permission,
         options: Arc<Options>,
     ) -> Self {
         let site = from.unwrap_or(options.sites.me());
-        Self { credential, site, from, scope, options, subjects: Rc::default(), change: Rc::default() }
+        let scopes = match credential {
+            Credential::Token { .. } => permission.token_scopes(),
+            Credential::Session(_) => permission.account_scopes(),
+        };
+        Self { credential, site, from, scopes, options, subjects: Rc::default(), change: Rc::default() }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -113,7 +118,7 @@ impl Caller {
 
     /// Whether an operation of another scope may reveal content of this domain. The request is then audited.
     pub(super) fn reads_content(&self, domain: &str) -> bool {
-        let may = self.options.allows(self.principal(), Scope::Content, Target::Domain(domain));
+        let may = self.has_scope_on(Scope::Content, Target::Domain(domain));
         if may {
             self.record_change("access to content".into());
         }
@@ -156,19 +161,35 @@ impl Caller {
             || own
                 .iter()
                 .map(|domain| domain.name.as_str())
+                .chain(self.session().map(|session| session.account.domain().as_str()))
                 .chain(self.token_domain())
                 .any(|name| options.role_allows(principal, scope, Target::Domain(name)))
     }
 
+    /// Whether the caller has a scope of the requested operation in at least one domain, at any site.
+    pub(super) fn has_required_scope(&self) -> bool {
+        self.scopes.iter().any(|scope| self.has_scope(*scope))
+    }
+
+    /// Whether the caller has a scope on a target, whichever operation it has requested.
+    pub(super) fn has_scope_on(&self, scope: Scope, target: Target<'_>) -> bool {
+        self.options.allows(self.principal(), scope, target)
+    }
+
     /// Whether the caller may perform the requested operation on a target.
     pub(super) fn may(&self, target: Target<'_>) -> bool {
-        self.options.allows(self.principal(), self.scope, target)
+        self.scopes.iter().any(|scope| self.has_scope_on(*scope, target))
+    }
+
+    /// A scope of the requested operation that the caller's role or token has on a target. It ignores sites.
+    fn granted_scope(&self, target: Target<'_>) -> Option<Scope> {
+        self.scopes.iter().copied().find(|scope| self.options.role_allows(self.principal(), *scope, target))
     }
 
     /// The domain for whose limits the request counts. `None`: the caller has the needed rights in the whole cluster.
     pub(super) fn tenant(&self) -> Option<&str> {
         self.session()
-            .filter(|_| !self.options.role_allows(self.principal(), self.scope, Target::Cluster))
+            .filter(|_| self.granted_scope(Target::Cluster).is_none())
             .map(|session| session.account.domain().as_str())
             .or(self.token_domain())
     }
@@ -179,11 +200,15 @@ impl Caller {
         Revision { is_tenant, ..Revision::by(self.name()) }
     }
 
+    /// Whether the caller is a token that lacks a scope.
+    pub(super) fn is_limited_token(&self) -> bool {
+        matches!(&self.credential, Credential::Token { scopes, .. } if Scope::ALL.iter().any(|it| !scopes.contains(it)))
+    }
+
     /// Refuses a token that lacks a scope. The token of an app must not remove the rules that bind that app.
     pub(super) fn require_administrator(&self) -> Result<(), ApiError> {
-        let may = self.session().is_some()
-            || matches!(&self.credential, Credential::Token { scopes, .. } if Scope::ALL.iter().all(|it| scopes.contains(it)));
-        may.then_some(())
+        (!self.is_limited_token())
+            .then_some(())
             .ok_or_else(|| self.forbidden("it changes rules or settings, which needs the scope \"all\""))
     }
 
@@ -219,11 +244,15 @@ impl Caller {
 
     /// Refuses the request with status 403 unless the caller may perform it on this target.
     pub(super) fn require(&self, target: Target<'_>) -> Result<(), ApiError> {
+        if self.may(target) {
+            return Ok(());
+        }
+        if let Some(scope) = self.granted_scope(target) {
+            let why = self.options.site_limit(self.principal(), scope, target).unwrap_or_default();
+            return Err(self.forbidden(&why));
+        }
+
         let why = match target {
-            _ if self.may(target) => return Ok(()),
-            _ if self.options.role_allows(self.principal(), self.scope, target) => {
-                self.options.site_limit(self.principal(), self.scope, target).unwrap_or_default()
-            }
             Target::Cluster | Target::Domain(_) if self.token_domain().is_some() => {
                 format!("it is limited to {}", self.token_domain().unwrap_or_default())
             }
@@ -231,7 +260,10 @@ impl Caller {
             Target::Domain(name) => format!("it is for administrators of {name}"),
             Target::Address(address) => {
                 self.require(Target::Domain(address.domain().as_str()))?;
-                format!("{address} has more rights; ask an administrator of the cluster")
+                let suspension = self.options.unavailability(address.domain().as_str());
+                suspension.unwrap_or_else(|| {
+                    format!("{address} has more rights; ask an administrator of the cluster")
+                })
             }
         };
         Err(self.forbidden(&why))

@@ -18,7 +18,7 @@ use super::caller::Caller;
 use super::certificates::DomainCertificate;
 use super::connections::Cursor;
 use super::error::ApiError;
-use super::{ApiResult, Created, Done, WithStatus, system};
+use super::{ApiResult, Created, Done, WithStatus, billing, system};
 use crate::state::Shared;
 use muster_admin::domains::{DomainAdmin, DomainError, normal_name};
 use muster_config::{DomainSettings, without_secrets};
@@ -191,7 +191,7 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     let sources =
         stored.settings.config().account_sources.get(name).map(|sources| serde_json::json!(sources));
     let sources = sources.or_else(|| settings.get("accounts").cloned()).unwrap_or_default();
-    if !caller.may(Target::Cluster) {
+    if !caller.has_scope_on(Scope::Read, Target::Cluster) {
         settings.remove("accounts");
         settings.remove("push");
     }
@@ -232,10 +232,10 @@ pub(super) async fn add(
     shared: Data<Shared>,
     new: Json<DomainPatch>,
 ) -> Created<DomainDetails> {
-    require_all_scopes(&caller, &shared)?;
     let mut settings = new.into_inner().0;
     let name = normal_name(settings.remove("name").unwrap_or_default().as_str().unwrap_or_default())?;
     record(&caller, &name, &settings);
+    billing::authorize_addition(&caller, &shared, &name, &settings).await?;
     // A token of a removed domain must not reach the next tenant with that name.
     let tokens = shared.settings.status().tokens.clone();
     let stale = tokens.iter().find(|(_, token)| token.domain.as_ref() == Some(&name));
@@ -274,7 +274,7 @@ pub(super) async fn change(
     Ok(Json(details(&caller, &shared, &name).await?))
 }
 
-/// Checks that the caller may make these changes. An administrator of the domain may change only some settings.
+/// Checks that the caller may make these changes. An administrator of the domain, and the scope `domains`, may change only some settings.
 pub(super) fn authorize_change(
     caller: &Caller,
     shared: &Shared,
@@ -283,6 +283,9 @@ pub(super) fn authorize_change(
 ) -> Result<(), ApiError> {
     caller.require(Target::Domain(name))?;
     let Err(refusal) = require_all_scopes(caller, shared) else { return Ok(()) };
+    if caller.has_scope_on(Scope::Domains, Target::Cluster) {
+        return billing::authorize_settings(caller, changes);
+    }
     caller.session().ok_or(refusal)?;
     if let Some(key) = changes.keys().find(|key| !OWN_SETTINGS.contains(&key.as_str())) {
         return Err(caller.forbidden(&format!("only administrators of the cluster can change {key}")));
@@ -302,7 +305,7 @@ pub(super) async fn act(
     shared: Data<Shared>,
     path: Path<(String, String)>,
 ) -> ApiResult {
-    require_all_scopes(&caller, &shared)?;
+    billing::authorize_state(&caller, &shared, &normal_name(&path.0)?)?;
     let state = match path.1.as_str() {
         "suspend" => DomainState::Suspended,
         "resume" => DomainState::Active,
@@ -318,7 +321,6 @@ pub(super) async fn remove(
     name: Path<String>,
     confirmation: Query<Confirmation>,
 ) -> Result<WithStatus<Done, 202>, ApiError> {
-    require_all_scopes(&caller, &shared)?;
     let name = normal_name(&name)?;
     if normal_name(&confirmation.confirm).ok().as_ref() != Some(&name) {
         let why =

@@ -63,6 +63,8 @@ pub enum GroupRole {
     Viewer,
     DomainAdmin,
     ClusterAdmin,
+    DomainHelpdesk,
+    ClusterHelpdesk,
 }
 
 /// A group.
@@ -160,6 +162,8 @@ impl GroupSettings {
             GroupRole::Viewer => Some(Role::Viewer),
             GroupRole::DomainAdmin => Some(Role::DomainAdmin),
             GroupRole::ClusterAdmin => Some(Role::ClusterAdmin),
+            GroupRole::DomainHelpdesk => Some(Role::DomainHelpdesk),
+            GroupRole::ClusterHelpdesk => Some(Role::ClusterHelpdesk),
         });
         Ok(Group {
             name: self.name.unwrap_or(old.name),
@@ -187,6 +191,8 @@ fn details(system: &System, (id, group, members): (String, Group, usize)) -> Gro
             Some(Role::Viewer) => GroupRole::Viewer,
             Some(Role::DomainAdmin) => GroupRole::DomainAdmin,
             Some(Role::ClusterAdmin) => GroupRole::ClusterAdmin,
+            Some(Role::DomainHelpdesk) => GroupRole::DomainHelpdesk,
+            Some(Role::ClusterHelpdesk) => GroupRole::ClusterHelpdesk,
         },
         members,
         oversized: !system.options().shares_contacts(members),

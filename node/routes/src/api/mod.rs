@@ -6,6 +6,7 @@
 mod access;
 mod accounts;
 mod archives;
+mod billing;
 mod blocks;
 mod caller;
 pub mod certificates;
@@ -28,6 +29,8 @@ mod messages;
 mod moves;
 mod network;
 mod openapi;
+mod password_links;
+mod permission;
 mod placement;
 mod processes;
 mod profiles;
@@ -64,6 +67,7 @@ pub(super) use error::ApiError;
 pub use error::Refusal;
 pub use muster_http::API_PATH as PATH;
 pub use openapi::document;
+use permission::{ALL, DASHBOARD, DOMAINS, NODES, PUBLIC, Permission, READ, ScopeLevel, by_handler, by_path};
 pub(super) use sessions::{authenticate, begin_session, end_session, log_in_here, session_cookie};
 
 /// The maximum size of a file of accounts, in bytes.
@@ -99,8 +103,7 @@ struct Operation {
     summary: &'static str,
     /// `module::function`. Generated clients depend on both names, because they give the tag and the operation id.
     handler: &'static str,
-    /// The required permission. `None`: no authentication is required.
-    permission: Option<(Scope, ScopeLevel)>,
+    permission: Permission,
     /// The route for the method, without a handler.
     route: fn() -> Route,
     /// The handler. All have this type, so the program has one copy of the code that actix-web puts around a handler.
@@ -115,28 +118,6 @@ impl Operation {
         (self.method, self.path) != ("post", "/session")
             && !repairs.iter().any(|it| self.path.starts_with(it))
     }
-}
-
-/// The extent in which the caller needs the scope of an operation.
-#[derive(Clone, Copy)]
-enum ScopeLevel {
-    /// In the whole cluster.
-    Cluster,
-    /// For the address `{jid}` in the path.
-    Path,
-    /// In at least one domain. The handler authorises each address of the request, or filters its answer.
-    Handler,
-}
-
-const READ: Option<(Scope, ScopeLevel)> = Some((Scope::Read, ScopeLevel::Cluster));
-const NODES: Option<(Scope, ScopeLevel)> = Some((Scope::Nodes, ScopeLevel::Cluster));
-
-const fn by_path(scope: Scope) -> Option<(Scope, ScopeLevel)> {
-    Some((scope, ScopeLevel::Path))
-}
-
-const fn by_handler(scope: Scope) -> Option<(Scope, ScopeLevel)> {
-    Some((scope, ScopeLevel::Handler))
 }
 
 /// Extracts the arguments of a handler, and calls it.
@@ -171,13 +152,13 @@ macro_rules! operations {
 /// All routes, grouped by path.
 static OPERATIONS: &[Operation] = operations! {
     /// This document.
-    get "/openapi.json" None => openapi::show;
+    get "/openapi.json" PUBLIC => openapi::show;
     /// Logs in with an administrator's account, and sets a cookie for eight hours.
-    post "/session" None => sessions::log_in;
+    post "/session" PUBLIC => sessions::log_in;
     /// The caller and its permissions.
-    get "/session" by_handler(Scope::Read) => sessions::show;
+    get "/session" DASHBOARD => sessions::show;
     /// Logs out. The session ends on all nodes.
-    delete "/session" by_handler(Scope::Read) => sessions::log_out;
+    delete "/session" DASHBOARD => sessions::log_out;
     /// The status of the cluster as this node sees it.
     get "/status" READ => cluster::status;
     /// The slot of an address and its owner.
@@ -202,34 +183,34 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/waiting" by_handler(Scope::Read) => cluster::waiting;
     /// The settings of the cluster, with their defaults and descriptions. Secrets are not shown.
     get "/settings" READ => settings::list;
-    /// Changes settings on all nodes, as one revision. A token needs all scopes.
-    patch "/settings" NODES => settings::change;
+    /// Changes settings on all nodes, as one revision.
+    patch "/settings" ALL => settings::change;
     /// The last revisions of keys, delivery rules, hosted domains and the settings of ad-hoc commands, newest first.
     get "/settings/revisions" by_handler(Scope::Read) => settings::revisions;
-    /// Reverts a revision. A token needs all scopes. 409: a later revision has changed one of its keys.
-    post "/settings/undo" by_handler(Scope::Accounts) => settings::undo;
+    /// Reverts a revision. 409: a later revision has changed one of its keys.
+    post "/settings/undo" by_handler(Scope::Accounts).token_needs_all() => settings::undo;
     /// The API tokens of the cluster, without their secrets.
     get "/tokens" READ => settings::tokens;
-    /// Creates an API token for all nodes, and shows its secret once. A calling token needs all scopes.
-    post "/tokens" NODES => settings::create_token;
-    /// Revokes an API token permanently. A calling token needs all scopes.
-    delete "/tokens/{name}" NODES => settings::revoke_token;
+    /// Creates an API token for all nodes, and shows its secret once.
+    post "/tokens" ALL => settings::create_token;
+    /// Revokes an API token permanently.
+    delete "/tokens/{name}" ALL => settings::revoke_token;
     /// The webhooks with their state, lag and last error. Secrets are not shown.
     get "/webhooks" READ => settings::webhooks;
-    /// Adds a webhook, and shows its signing secret once. A token needs all scopes.
-    post "/webhooks" NODES => settings::add_webhook;
-    /// Removes a webhook. A token needs all scopes.
-    delete "/webhooks/{name}" NODES => settings::remove_webhook;
-    /// Sends the event `test` to a webhook. A token needs all scopes. 409: the webhook has not accepted it.
-    post "/webhooks/{name}/test" NODES => webhooks::test;
-    /// Sends the accepted events of a period again, with their original ids. A token needs all scopes.
-    post "/webhooks/{name}/replay" NODES => webhooks::replay;
+    /// Adds a webhook, and shows its signing secret once.
+    post "/webhooks" ALL => settings::add_webhook;
+    /// Removes a webhook.
+    delete "/webhooks/{name}" ALL => settings::remove_webhook;
+    /// Sends the event `test` to a webhook. 409: the webhook has not accepted it.
+    post "/webhooks/{name}/test" ALL => webhooks::test;
+    /// Sends the accepted events of a period again, with their original ids.
+    post "/webhooks/{name}/replay" ALL => webhooks::replay;
     /// The certificate of each domain on this node, with the last errors of ACME.
     get "/certificates" READ => certificates::list;
     /// Orders missing, incomplete and due certificates now (ACME). `GET /certificates` shows the result.
     post "/certificates/renew" NODES => certificates::renew;
-    /// Creates a single-use token for `muster join`. It needs an API token with all scopes.
-    post "/cluster/join-tokens" NODES => credentials::invite;
+    /// Creates a single-use token for `muster join`. It needs an API token.
+    post "/cluster/join-tokens" ALL => credentials::invite;
     /// Replaces the cluster key, and optionally all link certificates or the server secret, on all nodes. 409: the rotation is not complete.
     post "/cluster/rotation" NODES => credentials::rotate;
     /// Replaces the certificate authority of the sites and all their keys. 409: the rotation is not complete.
@@ -240,14 +221,14 @@ static OPERATIONS: &[Operation] = operations! {
     post "/nodes/{node}/{action}" NODES => cluster::act;
     /// The sites with their links, backlogs and numbers of addresses.
     get "/sites" READ => sites::show;
-    /// Makes this cluster the primary site, or changes its addresses. It needs an API token with all scopes.
-    post "/sites/init" NODES => sites::init;
-    /// Creates a single-use token for a site, and changes the addresses of an existing one. It needs an API token with all scopes.
-    post "/sites/tokens" NODES => sites::add;
-    /// Makes this cluster a site, with a token of the primary site. It needs an API token with all scopes.
-    post "/sites/join" NODES => sites::join;
-    /// Removes a site permanently. 409: it is the home of addresses. It needs an API token with all scopes.
-    delete "/sites/members/{name}" NODES => sites::remove;
+    /// Makes this cluster the primary site, or changes its addresses. It needs an API token.
+    post "/sites/init" ALL => sites::init;
+    /// Creates a single-use token for a site, and changes the addresses of an existing one. It needs an API token.
+    post "/sites/tokens" ALL => sites::add;
+    /// Makes this cluster a site, with a token of the primary site. It needs an API token.
+    post "/sites/join" ALL => sites::join;
+    /// Removes a site permanently. 409: it is the home of addresses. It needs an API token.
+    delete "/sites/members/{name}" ALL => sites::remove;
     /// The home of an account or a room, and the progress of its move.
     get "/sites/moves/{address}" READ => moves::show;
     /// Begins to move an account or a room to another site. 409: a site is unreachable, or another move is in progress.
@@ -275,21 +256,21 @@ static OPERATIONS: &[Operation] = operations! {
     /// Resets the counters of an IP address on all nodes. Its open connections still count. 503: a node has not answered.
     delete "/limited-addresses/{address}" NODES => limited_addresses::release;
     /// A page of the hosted domains, sorted by name.
-    get "/domains" by_handler(Scope::Read) => domains::list;
-    /// Adds a domain, and answers when all nodes serve it. It needs an API token with all scopes.
-    post "/domains" NODES => domains::add;
+    get "/domains" by_handler(Scope::Read).or(Scope::Domains) => domains::list;
+    /// Adds a domain, and answers when all nodes serve it. The scope `domains` sets only its name, title and quota.
+    post "/domains" DOMAINS => domains::add;
     /// One domain with its settings, its usage and its certificate.
-    get "/domains/{name}" by_handler(Scope::Read) => domains::show;
-    /// Changes settings of a domain. The administrators of an added domain can change some of them; a token needs all scopes.
-    patch "/domains/{name}" by_handler(Scope::Accounts) => domains::change;
-    /// Closes an added domain, and erases all its data in the background. It needs an API token with all scopes.
-    delete "/domains/{name}" NODES => domains::remove;
-    /// `suspend` ends all sessions of an added domain and keeps its data; `resume` ends that. It needs an API token with all scopes.
-    post "/domains/{name}/{action}" NODES => domains::act;
+    get "/domains/{name}" by_handler(Scope::Read).or(Scope::Domains) => domains::show;
+    /// Changes settings of a domain. The administrators of an added domain can change some of them; the scope `domains` changes its title and quota.
+    patch "/domains/{name}" by_handler(Scope::Accounts).token_needs(Scope::Domains) => domains::change;
+    /// Closes an added domain, and erases all its data in the background.
+    delete "/domains/{name}" ALL => domains::remove;
+    /// `suspend` ends all sessions of an added domain and keeps its data; `resume` ends that.
+    post "/domains/{name}/{action}" DOMAINS => domains::act;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.
-    get "/accounts" by_handler(Scope::Read) => accounts::list;
+    get "/accounts" by_handler(Scope::Read).or(Scope::Support) => accounts::list;
     /// Creates an account: a local one with a password, or one for a user of another source.
     post "/accounts" by_handler(Scope::Accounts) => accounts::create;
     /// Creates accounts from text with an address, a space and a password on each line. Existing accounts get the password.
@@ -297,13 +278,15 @@ static OPERATIONS: &[Operation] = operations! {
     /// Gives accounts another source. They keep their data, and lose their sessions, tokens and passwords.
     post "/accounts/link" by_handler(Scope::Accounts) => link::link;
     /// One account with its clients and devices.
-    get "/accounts/{jid}" by_path(Scope::Read) => accounts::show;
+    get "/accounts/{jid}" by_path(Scope::Read).or(Scope::Support) => accounts::show;
     /// Sets the password of an account, disables it or enables it. A new password or disabling ends its sessions.
     patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
     /// Deletes an account with all its data, and ends its sessions.
     delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
     /// Creates a link at which the user chooses a new password. It works once, for 24 hours, and replaces an earlier link.
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
+    /// Creates such a link, and posts it to the webhooks for the event `password_link`. The caller does not see it. 409: no webhook covers the account.
+    post "/accounts/{jid}/password-link/send" by_path(Scope::Accounts).or(Scope::Support) => password_links::send;
     /// Removes the TOTP secret of an administrator, and ends its sessions of the dashboard. Its next login enrols again.
     delete "/accounts/{jid}/totp" by_path(Scope::Accounts) => totp::reset;
     /// The profile of an account.
@@ -321,7 +304,7 @@ static OPERATIONS: &[Operation] = operations! {
     /// Removes all archived messages of an account.
     delete "/accounts/{jid}/archive" by_path(Scope::Accounts) => archives::erase_of_account;
     /// The recent logins and failures that named an account, from all nodes. Works while the store is unavailable.
-    get "/accounts/{jid}/logins" by_path(Scope::Read) => diagnostics::logins;
+    get "/accounts/{jid}/logins" by_path(Scope::Read).or(Scope::Support) => diagnostics::logins;
     /// Ends all sessions of an account.
     delete "/accounts/{jid}/sessions" by_path(Scope::Accounts) => accounts::end_sessions;
     /// Ends the session of one client.
@@ -366,8 +349,8 @@ static OPERATIONS: &[Operation] = operations! {
     post "/groups/{domain}/{id}/members" by_handler(Scope::Accounts) => groups::change_members;
     /// The delivery rules of the cluster or of a domain.
     get "/rules" by_handler(Scope::Read) => rules::list;
-    /// Replaces the delivery rules of the cluster or of a domain. Answers when the nodes apply them. A token needs all scopes.
-    put "/rules" by_handler(Scope::Accounts) => rules::replace;
+    /// Replaces the delivery rules of the cluster or of a domain. Answers when the nodes apply them.
+    put "/rules" by_handler(Scope::Accounts).token_needs_all() => rules::replace;
     /// How often each rule of a list has matched at this site.
     get "/rules/counters" by_handler(Scope::Read) => rules::counters;
     /// The rules that decide on a stanza. No stanza is sent or counted.

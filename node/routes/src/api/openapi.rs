@@ -156,10 +156,11 @@ fn describe(operation: &Operation, components: &mut Components) -> path::Operati
         description.parameter(text_parameter(name, ParameterIn::Path).required(Required::True).build());
     }
     (operation.describe)(&mut description);
-    let security = operation.permission.iter().flat_map(|(scope, _)| {
-        [SecurityRequirement::new("token", [scope.name()]), SecurityRequirement::new("cookie", [""; 0])]
-    });
-    description.operation.security = Some(security.collect());
+    // Each requirement of the list is sufficient.
+    let scopes = operation.permission.token_scope_names().into_iter();
+    let tokens = scopes.map(|scope| SecurityRequirement::new("token", [scope]));
+    let cookie = (!operation.permission.is_public()).then(|| SecurityRequirement::new("cookie", [""; 0]));
+    description.operation.security = Some(tokens.chain(cookie).collect());
     let handler = operation.handler.replace(' ', "");
     description.operation.tags = handler.split("::").next().map(|module| vec![module.to_owned()]);
     description.operation.operation_id = Some(handler.replace("::", "_"));

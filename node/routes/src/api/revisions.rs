@@ -72,7 +72,6 @@ pub(super) async fn undo(
     owner: Query<HistoryOwner>,
     undo: Json<Undo>,
 ) -> ApiResult<SettingsOutcome> {
-    caller.require_administrator()?;
     let Revision { number, subject, domain, mut values, .. } =
         owner.read(&caller, &shared).await?.find(undo.revision)?;
     values.values_mut().for_each(|pair| pair.reverse());

@@ -214,7 +214,6 @@ async fn store(
     given: Vec<rules::Rule>,
     draft: &mut Revision,
 ) -> ApiResult<RuleCounters> {
-    caller.require_administrator()?;
     let system = system(shared)?;
     let host = system.accounts();
     if system.options().domain(&owner).is_some_and(|domain| domain.state == DomainState::Removing) {

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 use super::caller::{Caller, Credential};
 use super::domains::require_active;
 use super::error::ApiError;
-use super::{ApiResult, Done, Scope};
+use super::{ApiResult, DASHBOARD, Done, Permission, Scope};
 use crate::sso::{host_cookie, read_cookie};
 use crate::state::Shared;
 use crate::{forwarding, reply};
@@ -43,10 +43,10 @@ fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The session of this browser, for an operation of this scope.
+/// The session of this browser, for an operation with this permission.
 pub(super) async fn current(
     shared: &Shared,
-    scope: Scope,
+    permission: Permission,
     request: &HttpRequest,
 ) -> Result<SessionToken, ApiError> {
     require_dashboard(request)?;
@@ -67,7 +67,7 @@ pub(super) async fn current(
     };
     match validity {
         Validity::Ended => Err(unauthorized()),
-        Validity::Cached if scope != Scope::Read => {
+        Validity::Cached if !permission.admits(Scope::Read) => {
             let why = "the dashboard cannot make changes while the store is unavailable";
             Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
         }
@@ -99,6 +99,8 @@ pub(super) struct Session {
     others: Vec<String>,
     /// Whether nodes can be killed and started here.
     development: bool,
+    /// Whether a webhook can send password links. With sites it is true, because the home of each account decides.
+    sends_password_links: bool,
     /// The name of this site, if the cluster is one.
     site: Option<String>,
     /// The names of all sites.
@@ -135,7 +137,7 @@ pub(super) async fn log_in(
         }
     };
     let cookie = session_cookie(&token, &listener);
-    let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.settings.options());
+    let caller = Caller::new(Credential::Session(token), None, DASHBOARD, shared.settings.options());
     Ok(Json(describe_session(&caller, &shared, &listener)).customize().add_cookie(&cookie))
 }
 
@@ -157,7 +159,7 @@ pub(crate) async fn log_in_here(
     begin_session(shared, &attempt, &credentials, origin.site).await
 }
 
-/// Begins the session of an authenticated user, if the user is an administrator.
+/// Begins the session of an authenticated user, if the user has a role.
 pub(crate) async fn begin_session(
     shared: &Shared,
     attempt: &LoginAttempt<'_>,
@@ -167,9 +169,8 @@ pub(crate) async fn begin_session(
     let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
     require_active(&system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let token = SessionToken::new(account.clone()).through(site);
-    let caller =
-        Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.settings.options());
-    if !caller.has_scope(Scope::Read) {
+    let caller = Caller::new(Credential::Session(token.clone()), None, DASHBOARD, shared.settings.options());
+    if !caller.has_required_scope() {
         system.record_login(
             attempt,
             LoginResult::Failed { reason: "the account is not an administrator", exists: true },
@@ -248,12 +249,13 @@ fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -
     Session {
         name: caller.name().to_owned(),
         scopes: scopes.map(|scope| scope.name().to_owned()).collect(),
-        cluster: caller.may(Target::Cluster),
+        cluster: caller.has_scope_on(Scope::Read, Target::Cluster),
         csrf: caller.session().map(SessionToken::csrf),
         domains: caller.domains(),
         rooms: caller.conferences(),
         others: listener.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
+        sends_password_links: super::password_links::can_send(shared),
         site: shared.options().sites.table().map(|table| table.name(table.me).to_owned()),
         sites: shared
             .options()

@@ -3,7 +3,6 @@
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use muster_actors::System;
-use muster_proto::authorization::Scope;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -47,7 +46,7 @@ fn conflict(why: String) -> ApiError {
 
 /// The actors, for a caller that may change the membership.
 fn authorised(caller: &Caller, shared: &Shared) -> Result<System, ApiError> {
-    if caller.session().is_some() || !Scope::ALL.into_iter().all(|scope| caller.has_scope(scope)) {
+    if caller.session().is_some() {
         return Err(
             caller.forbidden("a site gets the shared secret, so this needs an API token with all scopes")
         );

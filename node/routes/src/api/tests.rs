@@ -11,8 +11,9 @@ fn every_operation_is_described_completely() {
     for Operation { method, path, permission, .. } in OPERATIONS {
         let operation = &document["paths"][path][method];
         assert!(operation["summary"].as_str().is_some_and(|text| text.ends_with('.')), "{method} {path}");
-        let security = permission.map(|(scope, _)| json!([{ "token": [scope.name()] }, { "cookie": [] }]));
-        assert_eq!(operation["security"], security.unwrap_or(json!([])), "{method} {path}");
+        let tokens = permission.token_scope_names().into_iter().map(|scope| json!({ "token": [scope] }));
+        let cookie = (!permission.is_public()).then(|| json!({ "cookie": [] }));
+        assert_eq!(operation["security"], tokens.chain(cookie).collect::<Value>(), "{method} {path}");
         let responses = operation["responses"].as_object().unwrap();
         let statuses: Vec<_> = responses.keys().collect();
         assert!(statuses[0].starts_with("20") && statuses.len() == error::ERRORS.len() + 2);
@@ -20,10 +21,17 @@ fn every_operation_is_described_completely() {
         let id = operation["operationId"].as_str().unwrap();
         assert!(ids.insert(id) && id.starts_with(operation["tags"][0].as_str().unwrap()), "{id}");
         let has_body = matches!(*method, "post" | "put" | "patch");
-        let is_action =
-            ["/drain", "{action}", "/password-link", "/sites/rotation", "/blocks/{contact}", "/test"]
-                .iter()
-                .any(|end| path.ends_with(end));
+        let is_action = [
+            "/drain",
+            "{action}",
+            "/password-link",
+            "/send",
+            "/sites/rotation",
+            "/blocks/{contact}",
+            "/test",
+        ]
+        .iter()
+        .any(|end| path.ends_with(end));
         assert_eq!(operation["requestBody"].is_object(), has_body && !is_action, "{method} {path}");
         let parameters = operation["parameters"].as_array().into_iter().flatten();
         let (in_path, others): (Vec<&Value>, Vec<_>) = parameters.partition(|one| one["in"] == "path");

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::caller::Caller;
-use super::domains::require_all_scopes;
 use super::{ApiError, ApiResult, Done, system};
 use crate::state::Shared;
 
@@ -28,16 +27,15 @@ pub(super) struct ReplayOutcome {
     events: usize,
 }
 
-fn find(caller: &Caller, shared: &Shared, name: &str) -> Result<Webhook, ApiError> {
-    require_all_scopes(caller, shared)?;
+fn find(shared: &Shared, name: &str) -> Result<Webhook, ApiError> {
     let webhook = shared.settings.config().webhooks.iter().find(|it| it.name == name).cloned();
     webhook.ok_or_else(|| ApiError::not_found("there is no such webhook: see `muster webhook list`"))
 }
 
-pub(super) async fn test(caller: ReqData<Caller>, shared: Data<Shared>, name: Path<String>) -> ApiResult {
+pub(super) async fn test(shared: Data<Shared>, name: Path<String>) -> ApiResult {
     let failed =
         |why| ApiError::new(StatusCode::CONFLICT, format!("the webhook has not accepted the event: {why}"));
-    events::test(&shared.settings.config(), &find(&caller, &shared, &name)?).await.map_err(failed)?;
+    events::test(&shared.settings.config(), &find(&shared, &name)?).await.map_err(failed)?;
     Ok(Json(Done {}))
 }
 
@@ -47,7 +45,7 @@ pub(super) async fn replay(
     name: Path<String>,
     period: Json<ReplayPeriod>,
 ) -> ApiResult<ReplayOutcome> {
-    if !find(&caller, &shared, &name)?.replay {
+    if !find(&shared, &name)?.replay {
         return Err(ApiError::new(StatusCode::CONFLICT, format!("webhook.{name}.replay is off")));
     }
     let time = |text| {

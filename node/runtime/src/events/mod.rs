@@ -25,7 +25,7 @@ pub use replay::{REPLAY_MAX, replay};
 use sender::Sender;
 pub use status::DeliveryStatus;
 use webhook::Webhook;
-pub use webhook::{NewClient, WebhookClient, test};
+pub use webhook::{NewClient, WebhookClient, send_unqueued, test};
 
 /// An empty queue is read again after the interval.
 const TASK: Singleton =

@@ -8,7 +8,7 @@ use http1::request::Builder;
 use muster_actors::FairSemaphore;
 use muster_proto::events::event_id;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{BATCH_BYTES_MAX, Event, RESPONSE_TIME_MAX, SendError};
 use crate::file_store::JournalFiles;
@@ -60,6 +60,18 @@ pub async fn test(config: &Config, webhook: &config::Webhook) -> Result<(), Stri
     let webhook =
         Webhook::new(webhook, client(config, webhook, &http_client)).ok_or("its secret is unusable")?;
     webhook.probe().await.map_err(|error| error.text)
+}
+
+/// Sends an event with a secret once, from this node. The store never has it. `event` is an object without `event_id`.
+///
+/// # Errors
+/// The reason why the webhook has not accepted the event. The webhook may have received it.
+pub async fn send_unqueued(webhook: &config::Webhook, mut event: Value) -> Result<(), String> {
+    let webhook = Webhook::new(webhook, http_client(&webhook.url, LIMITS)).ok_or("its secret is unusable")?;
+    let id = event_id(&webhook.name, &event.to_string());
+    event["event_id"] = id.as_str().into();
+
+    webhook.post(&id, event.to_string().as_bytes()).await.map_err(|error| error.text)
 }
 
 pub(super) struct Webhook {

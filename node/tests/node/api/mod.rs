@@ -1,5 +1,6 @@
 //! The HTTP API of a node: every answer is as `openapi.json` describes, and only authorised requests get one.
 
+mod billing;
 mod content;
 mod dashboard;
 mod diagnostics;
@@ -8,6 +9,7 @@ mod failover;
 mod failures;
 mod filters;
 mod groups;
+mod helpdesk;
 mod journal;
 mod limited_addresses;
 mod link;
@@ -17,6 +19,7 @@ mod push;
 mod revisions;
 mod roles;
 mod rules;
+mod scopes;
 mod settings;
 mod sites;
 mod tasks;

@@ -52,6 +52,7 @@ const CHANGES: &[&str] = &[
     r#"POST /accounts/link {"source":"local","accounts":[{"jid":"{jid}"}]}"#,
     "DELETE /accounts/{jid}",
     "POST /accounts/{jid}/password-link",
+    "POST /accounts/{jid}/password-link/send",
     "DELETE /accounts/{jid}/archive",
     "DELETE /accounts/{jid}/totp",
     "DELETE /accounts/{jid}/sessions",

@@ -240,9 +240,9 @@ fn the_reference_of_the_api_is_current() {
         let heading = format!("\n## Path /{}\n", call.split('/').nth(1).unwrap());
         page.extend((!page.contains(&heading)).then_some(heading));
         page += &format!("\n### {call}\n\n{}\n\n", operation["summary"].as_str().unwrap());
-        page.extend(
-            operation["security"][0]["token"][0].as_str().map(|scope| format!("- Scope: `{scope}`\n")),
-        );
+        let scopes =
+            Vec::from_iter(elements(&operation["security"]).filter_map(|it| it["token"][0].as_str()));
+        page.extend((!scopes.is_empty()).then(|| format!("- Scope: `{}`\n", scopes.join("` or `"))));
         let success = members(&operation["responses"]).next().unwrap();
         for (label, message) in [
             ("Request".to_owned(), &operation["requestBody"]),

@@ -1,0 +1,92 @@
+//! Password links that their issuer does not see.
+//!
+//! A person who has a link can set the password, and then read the account's messages. So the helpdesk never gets a link.
+//! A webhook of the operator gets it, and sends it to the mail address or phone number in the operator's own records.
+
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, Path, ReqData};
+use futures_util::future::join_all;
+use jid::BareJid;
+use muster_config::Webhook;
+use muster_proto::events::EventKind;
+use muster_runtime::events;
+use serde::Serialize;
+use serde_json::json;
+use utoipa::ToSchema;
+
+use super::ApiResult;
+use super::accounts::users;
+use super::caller::Caller;
+use super::error::ApiError;
+use crate::state::Shared;
+use muster_admin::password_links::{self, PasswordLink, Recipient};
+
+/// A link that the webhooks have accepted.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SentPasswordLink {
+    /// The expiry time of the link.
+    expires: String,
+}
+
+/// Whether the links of some account can be sent. The webhooks of other sites are unknown here.
+pub(super) fn can_send(shared: &Shared) -> bool {
+    let options = shared.options();
+    options.sites.is_enabled()
+        || options.receivers.iter().any(|it| it.kinds.contains(&EventKind::PasswordLink))
+}
+
+/// The webhooks that get the password links of this account.
+fn webhooks_for(shared: &Shared, account: &BareJid) -> Vec<Webhook> {
+    let (config, options) = (shared.settings.config(), shared.options());
+    let covers = |webhook: &Webhook| {
+        let receiver = options.receivers.iter().find(|receiver| receiver.name == webhook.name);
+        receiver.is_some_and(|receiver| receiver.covers(account, &options))
+    };
+    let wants = |webhook: &&Webhook| webhook.events.contains(&EventKind::PasswordLink) && covers(webhook);
+    config.webhooks.iter().filter(wants).cloned().collect()
+}
+
+pub(super) async fn send(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+) -> ApiResult<SentPasswordLink> {
+    let (_, users) = users(&shared)?;
+    let account = users.existing(&jid).await?;
+    let webhooks = webhooks_for(&shared, &account);
+    if webhooks.is_empty() {
+        let why = format!(
+            "no link was sent, because no webhook gets the event password_link of {account}. \
+             An administrator of the cluster can add one: see /manual/security#the-helpdesk"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, why));
+    }
+
+    let permit = shared.access.link_requests.try_acquire(account.domain().as_str().to_owned());
+    let busy = "too many password links wait for a webhook; please try again later";
+    let _permit = permit.ok_or_else(|| ApiError::new(StatusCode::TOO_MANY_REQUESTS, busy))?;
+
+    let (issuer, token) = (caller.principal(), caller.issuing_token());
+    let PasswordLink { url, expires } =
+        password_links::create_for(Recipient::Webhook, &users, &jid, issuer, token).await?;
+    let event = json!({
+        "event": EventKind::PasswordLink,
+        "address": account.as_str(),
+        "at": muster_actors::now().0,
+        "url": url,
+        "expires": expires,
+        "requester": caller.name(),
+    });
+
+    let outcomes = join_all(webhooks.iter().map(|it| events::send_unqueued(it, event.clone()))).await;
+    for (webhook, outcome) in webhooks.iter().zip(outcomes) {
+        // The error can describe the operator's network, so only the log has it.
+        if let Err(error) = outcome {
+            tracing::warn!(webhook = %webhook.name, %error, "a webhook has not accepted a password link");
+            return Err(ApiError::unavailable(
+                "the webhook has not accepted the link, so the user may not get it; please try again later",
+            ));
+        }
+    }
+    Ok(Json(SentPasswordLink { expires }))
+}
