@@ -52,9 +52,16 @@ fn a_billing_token_sets_no_other_key_of_a_domain() {
 
 #[test]
 fn a_billing_token_takes_no_name_that_is_in_use() {
-    let closed = free_address();
+    let (folder, closed) = (tempfile::tempdir().unwrap(), free_address());
+    let signed = rcgen::generate_simple_self_signed(["capulet.lit".to_owned()]).unwrap();
+    let (certificate, key) = (folder.path().join("tls.crt"), folder.path().join("tls.key"));
+    std::fs::write(&certificate, signed.cert.pem()).unwrap();
+    std::fs::write(&key, signed.signing_key.serialize_pem()).unwrap();
+    make_private(&key);
+
     let api = Api::with_tenant(&format!(
-        "web_url = 'https://chat.capulet.lit'\n[[peer]]\nname = 'mantua.lit'\naddress = '{closed}'"
+        "web_url = 'https://chat.capulet.lit'\n[[peer]]\nname = 'mantua.lit'\naddress = '{closed}'\n\
+         [tls]\ncertificate = {certificate:?}\nkey = {key:?}"
     ));
     let billing = api.token_with("domains");
     let add = |name: &str| api.send(&billing, &format!("POST /domains {}", json!({ "name": name }))).0;

@@ -206,7 +206,6 @@ fn each_route_needs_exactly_its_documented_scope() {
 
         for scope in &route.scopes {
             let response = api.try_route(&route, &api.token_with(scope), USER);
-            println!("{name} with {scope}: {} {:.100}", response.status, response.text);
             // A request that lacks a value does not reach the handler, and proves nothing about its checks.
             if !response.is_admitted() || response.text.contains("missing field") {
                 faults.push(format!("{name} refuses {scope}: {} {}", response.status, response.text));
