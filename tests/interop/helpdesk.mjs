@@ -66,7 +66,7 @@ assert.match(await (await page.request.get(`http://localhost:${port}${link}`)).t
 const { stdout, stderr } = await muster("user send-reset-link juliet@localhost");
 assert.equal(events.length, 2);
 assert.doesNotMatch(stdout + stderr, /\/password\//);
-assert.match((await muster("audit list")).stdout, /romeo@localhost.*password-link\/send/);
+assert.match((await muster("audit list")).stdout, /password-link\/send.*who=romeo@localhost/);
 console.log("the button and the command send a link, which only the webhook sees");
 
 assert.deepEqual(faults, []);
