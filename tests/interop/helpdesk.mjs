@@ -32,7 +32,7 @@ await page.fill("input[name=jid]", "romeo");
 await page.fill("input[name=password]", password);
 await page.press("input[name=password]", "Enter");
 await page.waitForSelector('a:text-is("juliet@localhost")');
-assert.deepEqual(await texts("#top nav a"), ["Users", "Troubleshooting"]);
+assert.deepEqual(await texts("#top nav a"), ["Users", "Delivery status", "Troubleshooting"]);
 assert.deepEqual(await texts("main nav a"), ["All", "Disabled"]);
 
 await page.click('a[href="#/trace"]');

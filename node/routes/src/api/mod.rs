@@ -400,7 +400,7 @@ static OPERATIONS: &[Operation] = operations! {
     /// Closes an abuse report, which deletes it.
     delete "/reports/{domain}/{id}" by_handler(Scope::Accounts) => history::close_report;
     /// What the archives and queues know about the messages between an account or a room and another address, without their content. The other side needs rights for that address. The request is audited.
-    get "/delivery-status/{jid}/{contact}" by_path(Scope::Read) => delivery_status::show;
+    get "/delivery-status/{jid}/{contact}" by_path(Scope::Accounts).or(Scope::Support) => delivery_status::show;
     /// The running traces. A trace shows who writes to whom, so the scope is `accounts`.
     get "/traces" by_handler(Scope::Accounts) => diagnostics::traces;
     /// Starts to trace the stanzas of an address on all nodes. 409: too many traces run.

@@ -156,7 +156,7 @@ fn a_tenant_sees_only_its_own_side() {
     let page = api.expect_status(JULIET, ROMEO, &["juliet a waiting offline juliet romeo", refused]);
     assert!(has_note(&page, &format!("{ROMEO} blocks {JULIET}")), "{page}");
 
-    let token = json!({ "name": "tenant", "scopes": ["read"], "domain": "capulet.lit" });
+    let token = json!({ "name": "tenant", "scopes": ["support"], "domain": "capulet.lit" });
     let token = api.does("POST", "/tokens", "/tokens", token);
     let headers = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
     let as_tenant =
