@@ -219,7 +219,7 @@ impl NodeContext {
             Self {
                 sites: SiteHandle::new(parts.options.sites.clone(), requests.clone()),
                 overload: Overload::new(&parts.options.limits, &parts.executors, &membership, &requests),
-                diagnostics: Diagnostics::new(&membership, &requests),
+                diagnostics: Diagnostics::new(&membership, &requests, parts.executors.len()),
                 membership,
                 requests,
                 options: LiveOptions::new(parts.options),

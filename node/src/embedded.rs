@@ -112,6 +112,7 @@ const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "domains.js" "room-settings.js" "servers.js" "setting-pages.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "limited-addresses.js" "logins.js" "trace.js"
+    "top.js"
     "groups.js" "sites.js" "history.js" "integrations.js"
 );
 

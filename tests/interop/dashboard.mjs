@@ -312,6 +312,11 @@ assert.equal(await page.locator(".y-axis text").count(), 3 * (await page.locator
 await inspect("traffic");
 console.log("the charts have axes");
 
+await open("top");
+await sees(`section[data-key="rooms"] tr[data-key="${ROOM}"]`);
+await inspect("top");
+console.log("they see the busiest room");
+
 await open("cluster");
 await press("Kill", "tr[data-node=node-0]");
 await row("node-0", "down");

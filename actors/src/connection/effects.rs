@@ -296,6 +296,9 @@ impl Socket {
             kind = stanza.kind.name(),
             "read"
         );
+        if let Some(account) = account {
+            self.context.diagnostics.top.count_stanza(account, self.peer());
+        }
         match &self.peer_metrics {
             Some(measured) => measured.received(),
             None => crate::runtime::metrics::stanza(stanza.kind),

@@ -6,8 +6,10 @@
 pub(crate) mod connections;
 mod logins;
 mod observation;
+mod per_thread;
 pub(crate) mod push_failures;
 pub(crate) mod status;
+mod top;
 mod trace;
 
 use std::sync::Arc;
@@ -30,6 +32,7 @@ pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult
 pub(crate) use observation::Observation;
 pub use observation::Peer;
 use push_failures::PushFailures;
+pub use top::{TopCounters, TopCounts, TopLists};
 pub use trace::{TooManyTraces, Trace, TraceDirection, TraceEvent, TraceOutcome, TracePage, Tracer};
 
 /// The interval at which a node copies logins and repeats its traces.
@@ -91,18 +94,22 @@ pub struct Diagnostics {
     pub peer_errors: PeerErrors,
     /// App servers to which push notifications fail.
     pub push_failures: PushFailures,
+    /// The largest causes of stanzas.
+    pub top: TopCounters,
     membership: Arc<Membership>,
     requests: Arc<Requests>,
 }
 
 impl Diagnostics {
-    pub(crate) fn new(membership: &Arc<Membership>, requests: &Arc<Requests>) -> Arc<Self> {
+    /// `threads` is the number of threads on which actors run.
+    pub(crate) fn new(membership: &Arc<Membership>, requests: &Arc<Requests>, threads: usize) -> Arc<Self> {
         let diagnostics = Arc::new(Self {
             logins: LoginHistory::default(),
             tracer: Tracer::default(),
             online: OnlineIndex::default(),
             peer_errors: PeerErrors::default(),
             push_failures: PushFailures::default(),
+            top: TopCounters::new(threads),
             membership: membership.clone(),
             requests: requests.clone(),
         });

@@ -10,6 +10,7 @@ use futures_util::future::Either;
 use jid::Jid;
 use muster_cluster::{Incarnation, Role, Slot, hash64};
 use muster_proto::machine::{Effect, Machine};
+use muster_proto::room::Room;
 use muster_proto::stanza::{Condition, Stanza};
 use tokio::time::Instant;
 
@@ -136,7 +137,11 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.membership.is_alone() {
             postponed.links.record(&self.context, effects);
         }
-        postponed.copies += effects.iter().map(copies).sum::<usize>();
+        let deliveries: usize = effects.iter().map(copies).sum();
+        if M::ID == Room::ID {
+            self.context.diagnostics.top.count_deliveries(&self.address, deliveries);
+        }
+        postponed.copies += deliveries;
         if postponed.copies < COPIES_AT_ONCE || postponed.is_waiting {
             return;
         }

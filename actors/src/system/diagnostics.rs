@@ -7,7 +7,9 @@ use jid::BareJid;
 
 use super::System;
 use crate::diagnostics::push_failures::FailingAppServer;
-use crate::diagnostics::{LoginAttempt, LoginHistory, LoginResult, TooManyTraces, Trace, TracePage};
+use crate::diagnostics::{
+    LoginAttempt, LoginHistory, LoginResult, TooManyTraces, TopCounters, Trace, TracePage,
+};
 use crate::runtime::clock::now;
 
 impl System {
@@ -25,6 +27,11 @@ impl System {
     /// Adds an attempt that did not come over XMPP to the login history.
     pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
         self.context.diagnostics.record_login(&self.context.options, attempt, result);
+    }
+
+    /// The accounts, rooms, domains and IP addresses that cause the most stanzas on this node.
+    pub fn top_counters(&self) -> &TopCounters {
+        &self.context.diagnostics.top
     }
 
     /// The traces that run, and those that have ended recently.

@@ -22,6 +22,7 @@ pub mod sessions;
 pub mod settings;
 pub mod site_calls;
 pub mod sites;
+pub mod top;
 pub mod totp;
 pub mod traces;
 pub mod traffic;
@@ -37,6 +38,8 @@ use muster_runtime::directories::Directories;
 pub struct AdminState {
     /// The metrics of the last hour.
     traffic: traffic::Traffic,
+    /// The largest causes of stanzas in the last minutes.
+    top: top::TopHistory,
     /// Recent events of the cluster's members.
     events: member_events::Events,
     /// The sessions with the most queued messages.

@@ -394,6 +394,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour
     "cluster traffic" [""] call: "GET /cluster/traffic", print: Some(cluster::print_traffic);
+    /// Show the accounts, rooms, domains and IP addresses that have caused the most stanzas in the last minutes
+    "cluster top" ["", "--node node-2 --minutes 1"] call: "GET /cluster/top", print: Some(super::top::print);
     /// Show the slot of an account or a room, its owner, and the nodes that would take over
     "cluster ring JID" ["juliet@example.org"]
         call: "GET /ring", done: "address     {jid}\nslot        {slot}\nowner       {owner}\npreference  {preference}";

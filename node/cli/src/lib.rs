@@ -37,6 +37,7 @@ mod rules;
 pub mod serve;
 mod settings;
 mod site;
+mod top;
 mod up;
 mod user;
 

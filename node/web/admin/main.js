@@ -14,6 +14,7 @@ import { rooms } from "./rooms.js";
 import { servers } from "./servers.js";
 import { settings } from "./settings.js";
 import { sites } from "./sites.js";
+import { topSenders } from "./top.js";
 import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
 import { users } from "./users.js";
@@ -26,6 +27,7 @@ const PAGES = {
   sites: { group: "Status", title: "Sites", page: sites, help: "sites", isShown: () => session.cluster && session.site },
   health: { group: "Status", title: "Health", page: health, help: "doctor", isShown: forCluster },
   traffic: { group: "Status", title: "Traffic", page: traffic, help: "monitoring", isShown: forCluster },
+  top: { group: "Status", title: "Top senders", page: topSenders, help: "operations#who-makes-a-node-busy" },
   servers: { group: "Status", title: "Servers", page: servers, help: "federation", isShown: forCluster },
   users: { group: "People", title: "Users", page: users, help: "accounts" },
   groups: { group: "People", title: "Groups", page: groups, help: "groups" },

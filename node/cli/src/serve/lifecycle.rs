@@ -175,6 +175,7 @@ async fn start_tasks(
     muster_admin::domains::erasure::start(system, shared.stored_domains.clone());
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
     muster_admin::traffic::sample(&shared.tasks, shared.admin.clone());
+    muster_admin::top::start(system.clone(), shared.admin.clone());
     muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started

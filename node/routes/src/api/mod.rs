@@ -42,6 +42,7 @@ mod settings;
 mod sites;
 #[cfg(test)]
 mod tests;
+mod top;
 mod totp;
 mod webhooks;
 
@@ -190,6 +191,8 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/events" READ => cluster::events;
     /// The metrics of the last hour of each node.
     get "/cluster/traffic" READ => cluster::traffic;
+    /// The accounts, rooms, domains and IP addresses that have caused the most stanzas in the last minutes.
+    get "/cluster/top" by_handler(Scope::Read) => top::show;
     /// Warnings with their fixes, and certificates.
     get "/cluster/health" READ => cluster::health;
     /// The findings of `muster doctor`. The probes run only if the last report is some minutes old.

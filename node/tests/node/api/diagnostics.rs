@@ -126,7 +126,7 @@ impl Api {
         client
     }
 
-    fn component(&self) -> Client {
+    pub(super) fn component(&self) -> Client {
         let address = self.running.as_ref().unwrap().addresses(Kind::Component)[0];
         let mut component = Client::component(address, COMPONENT, &PASSWORD.repeat(4));
         component.until("<handshake");

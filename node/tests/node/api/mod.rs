@@ -22,6 +22,7 @@ mod sites;
 mod tasks;
 mod tenants;
 mod tickets;
+mod top;
 
 use std::net::{SocketAddr, TcpListener};
 

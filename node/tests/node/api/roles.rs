@@ -105,6 +105,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /online", "", ALL_READERS),
     ("GET /rooms", "", ALL_READERS),
     ("GET /cluster/waiting", "", ALL_READERS),
+    ("GET /cluster/top", "", ALL_READERS),
     ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
     ("GET /accounts/{jid}/push", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/blocks", "user2@capulet.lit", READERS),

@@ -60,6 +60,7 @@ const STEPS: &[(&str, &str)] = &[
     ("token add shop --scopes accounts,messages --json", "\"secret\": "),
     ("token list", "\nshop accounts, messages 2"),
     ("node list", "Z own "),
+    ("cluster top", "\nROOM DELIVERIES PER SECOND NODES\nhall@conference.capulet.lit "),
     ("trace list --json", "\"traces\": []"),
 ];
 
