@@ -60,6 +60,7 @@ const PAGES: &[Page] = pages![
     Operate "single-sign-on" "Single sign-on and device passwords" "docs/single-sign-on.md",
     Operate "account-services" "Your own login service" "docs/account-services.md",
     Operate "domains" "Hosted domains" "docs/domains.md",
+    Operate "usage" "Usage for invoices" "docs/usage.md",
     Operate "rooms" "Rooms" "docs/rooms.md",
     Operate "groups" "Shared groups" "docs/groups.md",
     Operate "rules" "Delivery rules" "docs/rules.md",
@@ -112,7 +113,7 @@ const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "domains.js" "room-settings.js" "servers.js" "setting-pages.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "limited-addresses.js" "logins.js" "trace.js"
-    "top.js"
+    "top.js" "usage.js"
     "groups.js" "sites.js" "history.js" "integrations.js"
 );
 

@@ -6,6 +6,9 @@ use crate::options::Options;
 /// The name of a guest ends with this number of hexadecimal digits.
 const GUEST_DIGITS: usize = 32;
 
+/// The domain of the shares of guests.
+pub const GUESTS: &str = "all guests";
+
 /// The domain of the shares of other servers.
 pub const OTHER_SERVERS: &str = "other servers";
 
@@ -24,7 +27,7 @@ impl<'a> Share<'a> {
         let (name, host) = address.split_once('@').unwrap_or(("", address));
         let is_random = name.bytes().rev().take_while(u8::is_ascii_hexdigit).count() >= GUEST_DIGITS;
         if is_random && options.domain(host).is_some_and(|domain| domain.anonymous) {
-            Self { domain: "all guests", account: address }
+            Self { domain: GUESTS, account: address }
         } else if options.host(host).is_some() || options.component(host).is_some() {
             Self { domain: host, account: address }
         } else {

@@ -317,6 +317,12 @@ await sees(`section[data-key="rooms"] tr[data-key="${ROOM}"]`);
 await inspect("top");
 console.log("they see the busiest room");
 
+await open("usage");
+await sees('tr[data-key="localhost"]');
+await sees('main a:text-is("Download CSV")');
+await inspect("usage");
+console.log("they see the usage of the month");
+
 await open("cluster");
 await press("Kill", "tr[data-node=node-0]");
 await row("node-0", "down");

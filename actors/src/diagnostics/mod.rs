@@ -11,6 +11,7 @@ pub(crate) mod push_failures;
 pub(crate) mod status;
 mod top;
 mod trace;
+mod usage;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub use observation::Peer;
 use push_failures::PushFailures;
 pub use top::{TopCounters, TopCounts, TopLists};
 pub use trace::{TooManyTraces, Trace, TraceDirection, TraceEvent, TraceOutcome, TracePage, Tracer};
+pub use usage::{CountedUsage, UsageCounters};
 
 /// The interval at which a node copies logins and repeats its traces.
 const TICK: Duration = Duration::from_millis(500);
@@ -96,6 +98,8 @@ pub struct Diagnostics {
     pub push_failures: PushFailures,
     /// The largest causes of stanzas.
     pub top: TopCounters,
+    /// The usage of domains that is not stored yet.
+    pub usage: UsageCounters,
     membership: Arc<Membership>,
     requests: Arc<Requests>,
 }
@@ -110,6 +114,7 @@ impl Diagnostics {
             peer_errors: PeerErrors::default(),
             push_failures: PushFailures::default(),
             top: TopCounters::new(threads),
+            usage: UsageCounters::new(threads),
             membership: membership.clone(),
             requests: requests.clone(),
         });

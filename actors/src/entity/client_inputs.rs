@@ -234,7 +234,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether the machine has taken the stanza of that number. It ignores those of a replaced connection, and gets no refused ones.
-    fn has_accepted(&self, sid: SessionId, number: u32) -> bool {
+    pub(super) fn has_accepted(&self, sid: SessionId, number: u32) -> bool {
         let State::Ready(machine) = &self.state else { return false };
         machine.queue(sid).is_some_and(|queue| !queue.has_gap(Some(number)))
     }

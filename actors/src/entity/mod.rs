@@ -42,6 +42,7 @@ mod timer;
 mod trace;
 pub mod unacked_inputs;
 mod unreplicated_steps;
+mod usage;
 mod writes;
 
 use std::any::Any;
@@ -333,6 +334,7 @@ impl<M: EntityKind> EntityActor<M> {
             _ => Vec::new(),
         };
         reached!("input-skips-served-session", if !delivered.is_empty());
+        let new_message = self.new_message(&input, &delivery);
         let observation = self.observe(Some(&input));
         let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
             for done in done.into_iter().flatten() {
@@ -345,6 +347,9 @@ impl<M: EntityKind> EntityActor<M> {
             (step.env.queue, step.out.delivered) = (queue, delivered);
             handle(machine, input, step);
         });
+        if let (true, Some(message)) = (stepped, new_message) {
+            self.count_message(message);
+        }
         if let (false, Some(request)) = (stepped, request) {
             retry_key.into_iter().for_each(|key| self.tracker.forget(key));
             let error = request.error(Condition::InternalServerError);

@@ -6,9 +6,10 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::System;
+use crate::diagnostics::connections::PageRange;
 use crate::diagnostics::push_failures::FailingAppServer;
 use crate::diagnostics::{
-    LoginAttempt, LoginHistory, LoginResult, TooManyTraces, TopCounters, Trace, TracePage,
+    LoginAttempt, LoginHistory, LoginResult, TooManyTraces, TopCounters, Trace, TracePage, UsageCounters,
 };
 use crate::runtime::clock::now;
 
@@ -32,6 +33,17 @@ impl System {
     /// The accounts, rooms, domains and IP addresses that cause the most stanzas on this node.
     pub fn top_counters(&self) -> &TopCounters {
         &self.context.diagnostics.top
+    }
+
+    /// The usage of domains that this node has counted and not stored yet.
+    pub fn usage_counters(&self) -> &UsageCounters {
+        &self.context.diagnostics.usage
+    }
+
+    /// A page of the accounts and guests of this node that have a session. It asks no entity.
+    pub fn online_addresses(&self, range: &PageRange) -> Vec<BareJid> {
+        let (_, page) = self.context.diagnostics.online.page(range);
+        page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect()
     }
 
     /// The traces that run, and those that have ended recently.

@@ -26,6 +26,7 @@ pub mod top;
 pub mod totp;
 pub mod traces;
 pub mod traffic;
+pub mod usage;
 pub mod users;
 
 use std::sync::{Arc, OnceLock};
@@ -40,6 +41,8 @@ pub struct AdminState {
     traffic: traffic::Traffic,
     /// The largest causes of stanzas in the last minutes.
     top: top::TopHistory,
+    /// The usage of domains on its way to the store.
+    usage: usage::Ledger,
     /// Recent events of the cluster's members.
     events: member_events::Events,
     /// The sessions with the most queued messages.

@@ -105,8 +105,12 @@ requests! {
     "domains": ReadDomains -> bool = |node| {
         let is_read = node.domains.refresh().await.is_ok();
         node.domains.close_sessions(&node.system);
+        node.admin.usage.collect(&node.system, &node.domains);
         Ok(is_read)
     };
+    /// The node measures the archives and files of some addresses of a domain.
+    "measure-storage" READ: MeasureStorage(page: super::usage::StoragePage) -> super::usage::MeasuredPage =
+        |node| super::usage::measure(&node.system, page).await;
     /// The node reads the changed delivery rules, and answers with its counters of one list.
     "rules": ReadRules(owner: String) -> HashMap<String, u64> = |node| {
         let is_read = node.system.reload_groups().await;

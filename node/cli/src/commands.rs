@@ -293,6 +293,16 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "domain resume" ["example.net"] uses: "POST /domains/{name}/{action}";
     "domain remove" ["example.net --yes"] uses: "DELETE /domains/{name}";
 
+    /// The usage of each domain in a month, for invoices
+    "usage";
+    /// Show the active accounts, the messages, and the bytes of archives and files
+    "usage list" ["", "--month 2027-01 --domain example.net"]
+        call: "GET /usage", omit: "format", list: "domains", hint: super::usage::HINT,
+        columns: "domain added active_accounts messages archive_bytes file_bytes sampled_at";
+    /// Print the same figures as CSV
+    "usage csv" ["--month 2027-01"]
+        call: "GET /usage", omit: "format limit", list: "domains", hint: super::usage::HINT, print: Some(super::usage::print_csv);
+
     /// The LDAP directory of a domain
     "directory";
     "directory test" ["juliet --password"];

@@ -39,6 +39,7 @@ mod settings;
 mod site;
 mod top;
 mod up;
+mod usage;
 mod user;
 
 use std::path::PathBuf;

@@ -13,13 +13,15 @@ pub async fn drain(system: &System, node: &Node) -> bool {
     system.drain(Duration::from_secs(node.drain_seconds_max)).await
 }
 
-/// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the waits short, except those for the store.
+/// Drains the node, leaves the cluster and closes the store. `last_writes` runs between the drain and the stop.
+/// `abort` cuts the waits short, except those for the store.
 ///
 /// # Errors
 /// The node has ended without saving all its sessions and rooms.
 pub async fn leave(
     system: &System,
     node: &Node,
+    last_writes: impl Future<Output = ()>,
     abort: impl Future<Output = ()>,
 ) -> Result<(), IncompleteStop> {
     let mut abort = std::pin::pin!(async {
@@ -35,5 +37,6 @@ pub async fn leave(
         },
         () = &mut abort => return system.stop(async {}).await,
     }
+    last_writes.await;
     system.stop(abort).await
 }

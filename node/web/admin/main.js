@@ -17,6 +17,7 @@ import { sites } from "./sites.js";
 import { topSenders } from "./top.js";
 import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
+import { usage } from "./usage.js";
 import { users } from "./users.js";
 
 /** The administrator of a domain does not see the pages about the cluster. */
@@ -37,6 +38,7 @@ const PAGES = {
   trace: { group: "People", title: "Troubleshooting", page: trace, help: "troubleshooting" },
   settings: { group: "Server", title: "Settings", page: settings, help: "configuration", isShown: forCluster },
   domains: { group: "Server", title: "Domains", page: domains, help: "domains" },
+  usage: { group: "Server", title: "Usage", page: usage, help: "usage" },
   tokens: { group: "Server", title: "API tokens", page: tokens, help: "api", isShown: forCluster },
   webhooks: { group: "Server", title: "Webhooks", page: webhooks, help: "events", isShown: forCluster },
   backups: { group: "Server", title: "Backups", page: backups, help: "backup", isShown: forCluster },

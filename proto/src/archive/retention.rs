@@ -89,6 +89,11 @@ pub struct StoredSize {
 }
 
 impl StoredSize {
+    /// The entries that were counted. Newer ones can follow.
+    pub fn counted(&self) -> Size {
+        Size { entries: self.entries, bytes: self.bytes, first: self.first, last: self.last }
+    }
+
     /// Whether the entry with this id was counted.
     pub(super) fn includes(&self, id: u64) -> bool {
         id <= self.last

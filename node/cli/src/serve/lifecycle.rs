@@ -15,6 +15,7 @@ use openssl::ssl::SslContext;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Command;
+use muster_admin::usage::UsageRecorder;
 use muster_admin::{join, logins, rpc, users};
 use muster_config::{Config, Kind, Listener, ListenerTls};
 use muster_http::{HttpListener, upload};
@@ -143,6 +144,15 @@ fn answer_requests(system: &System, config: &Config, shared: &Shared) -> Arc<rpc
     })
 }
 
+fn usage_recorder(system: &System, config: &Config, shared: &Shared) -> UsageRecorder {
+    UsageRecorder {
+        system: system.clone(),
+        admin: shared.admin.clone(),
+        domains: shared.stored_domains.clone(),
+        node: config.node.id.clone(),
+    }
+}
+
 /// Starts the tasks that need the actors.
 async fn start_tasks(
     system: &System,
@@ -176,6 +186,7 @@ async fn start_tasks(
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
     muster_admin::traffic::sample(&shared.tasks, shared.admin.clone());
     muster_admin::top::start(system.clone(), shared.admin.clone());
+    usage_recorder(system, config, shared).start();
     muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
@@ -223,7 +234,9 @@ async fn handle_commands(
                 }
                 Some(Command::Stop) => {
                     muster_runtime::audit_log::flush(system).await;
-                    return Ok(drain::leave(system, &config.node, until_stop(command_receiver)).await?);
+                    let usage = usage_recorder(system, config, shared);
+                    let abort = until_stop(command_receiver);
+                    return Ok(drain::leave(system, &config.node, usage.finish(), abort).await?);
                 }
                 Some(Command::Kill) | None => {
                     system.kill();

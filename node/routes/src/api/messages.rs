@@ -177,9 +177,11 @@ pub(super) async fn send(
             nick.iter().fold(stanza, Stanza::with).with_from(server_address(&caller, options, &to)?)
         }
     };
+    let sender_domain = stanza.from.as_ref().map(|from| from.domain().to_string()).unwrap_or_default();
     let id = HEXLOWER.encode(&rand::random::<[u8; 12]>());
     let Some(key) = key else {
         system.send(stanza.with_id(&id), None).await?.map(check_stanza).transpose()?;
+        system.usage_counters().count_api_message(&sender_domain);
         return Ok(Json(SendResult { id, repeated: false, queued }));
     };
     let tenant = caller.session().map(|session| session.account.as_str()).or(caller.token_domain());
@@ -188,6 +190,7 @@ pub(super) async fn send(
     let result = SendResult { id: key.id.clone(), repeated: key.outcome == Outcome::Sent, queued };
     if !result.repeated {
         send_once(&system, stanza, key).await?;
+        system.usage_counters().count_api_message(&sender_domain);
     }
     Ok(Json(result))
 }

@@ -44,6 +44,7 @@ mod sites;
 mod tests;
 mod top;
 mod totp;
+mod usage;
 mod webhooks;
 
 use actix_web::body::BoxBody;
@@ -289,6 +290,8 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/domains/{name}" NODES => domains::remove;
     /// `suspend` ends all sessions of an added domain and keeps its data; `resume` ends that. It needs an API token with all scopes.
     post "/domains/{name}/{action}" NODES => domains::act;
+    /// The usage of each domain in a month, for invoices: active accounts, messages, and bytes of archives and files.
+    get "/usage" by_handler(Scope::Read) => usage::list;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.

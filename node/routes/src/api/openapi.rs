@@ -53,6 +53,13 @@ impl Description<'_> {
         self.operation.responses.responses.insert(status.to_owned(), response.into());
     }
 
+    /// Describes a success that is JSON, or CSV on request.
+    pub(super) fn json_or_csv<T: ToSchema>(&mut self) {
+        let response = ResponseBuilder::new().description("Success").content(JSON, self.content::<T>());
+        let response = response.content("text/csv", Content::new(Some(String::schema())));
+        self.operation.responses.responses.insert("200".to_owned(), response.into());
+    }
+
     /// Registers the schemas of a type and of its fields, and returns a reference to them.
     fn content<T: ToSchema>(&mut self) -> Content {
         let mut schemas = vec![(T::name().into_owned(), T::schema())];

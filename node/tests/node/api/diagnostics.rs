@@ -161,7 +161,7 @@ impl Api {
         Reader { path: format!("/traces/{}", trace["id"].as_str().unwrap()), ..Reader::default() }
     }
 
-    fn owner(&self, jid: &str) -> String {
+    pub(super) fn owner(&self, jid: &str) -> String {
         let system = self.running.as_ref().unwrap().system().unwrap();
         system.ring(&jid::Jid::new(jid).unwrap()).owner.unwrap()
     }

@@ -23,6 +23,7 @@ mod tasks;
 mod tenants;
 mod tickets;
 mod top;
+mod usage;
 
 use std::net::{SocketAddr, TcpListener};
 

@@ -106,6 +106,8 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /rooms", "", ALL_READERS),
     ("GET /cluster/waiting", "", ALL_READERS),
     ("GET /cluster/top", "", ALL_READERS),
+    ("GET /usage", "", ALL_READERS),
+    ("GET /usage?domain={jid}", "capulet.lit", READERS),
     ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
     ("GET /accounts/{jid}/push", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/blocks", "user2@capulet.lit", READERS),

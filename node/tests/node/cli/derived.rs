@@ -61,6 +61,8 @@ const STEPS: &[(&str, &str)] = &[
     ("token list", "\nshop accounts, messages 2"),
     ("node list", "Z own "),
     ("cluster top", "\nROOM DELIVERIES PER SECOND NODES\nhall@conference.capulet.lit "),
+    ("usage list --month 2020-01 --json", "\"domains\": []"),
+    ("usage csv", "month,site,domain,added,active_accounts,messages,"),
     ("trace list --json", "\"traces\": []"),
 ];
 

@@ -103,12 +103,12 @@ fn exceeded(domain: &str, quota: u64, days_max: u64) -> StanzaError {
     ))
 }
 
-/// The bytes of a domain's uploads that have not expired.
-pub fn used_bytes(domain: &str, upload: &Upload, now: Timestamp) -> Select<u64> {
+/// The bytes of the uploads that have not expired, as the quota of a domain or of an account counts them.
+pub fn used_bytes(owner: &str, upload: &Upload, now: Timestamp) -> Select<u64> {
     let since = day(now).saturating_sub(upload.days_max);
-    stored_usage(domain).map(move |usage| usage.sum_since(since))
+    stored_usage(owner).map(move |usage| usage.sum_since(since))
 }
 
-fn stored_usage(domain: &str) -> Select<UploadUsage> {
-    FEATURES.with(Codec::JSON).get(domain, UploadUsage::NAME).map(Option::unwrap_or_default)
+fn stored_usage(owner: &str) -> Select<UploadUsage> {
+    FEATURES.with(Codec::JSON).get(owner, UploadUsage::NAME).map(Option::unwrap_or_default)
 }
