@@ -12,6 +12,7 @@ use muster_proto::store::{Key, catalogue};
 
 use super::{BackupError, is_of_processes, refused};
 use crate::password_links;
+use crate::usage::{USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS};
 use muster_config::Config;
 use muster_runtime::acme::CERTIFICATES;
 use muster_runtime::events::coverage::JOURNAL_FACTS;
@@ -33,6 +34,10 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
         CLUSTER_SETTINGS.name,
         muster_proto::revisions::REVISION_NUMBER.name,
         JOURNAL_FACTS.name,
+        // A node also measures a domain that has no data.
+        USAGE_MONTHS.name,
+        USAGE_TENANTS.name,
+        USAGE_SUMMARY.name,
     ];
     let mut visit = |record: Record<'_>| {
         let is = |name: &str| record.collection == name;

@@ -8,8 +8,8 @@ use muster_proto::accounts::AccountEnvironment;
 use muster_proto::store::{CLUSTER, Store, StoreError};
 
 use super::{
-    Month, Record, Summary, Tenant, USAGE_ACCOUNTS, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY,
-    USAGE_TENANTS, owner_of_month,
+    Month, Record, Summary, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS,
+    owner_of_month,
 };
 
 const INTERVAL: Duration = Duration::from_secs(3_600);
@@ -63,7 +63,7 @@ async fn for_each_record(
 
 /// Replaces the set of active accounts by their number.
 async fn close(owner: &str, host: &AccountService) -> Result<(), StoreError> {
-    let count = USAGE_ACCOUNTS.count(owner).read(host).await?;
+    let count = USAGE_ACTIVE.count(owner).read(host).await?;
     // A repetition finds an empty set, and must keep the number.
     let set_count = |old: Option<&Summary>| {
         let mut summary = old.cloned().unwrap_or_default();
@@ -72,10 +72,9 @@ async fn close(owner: &str, host: &AccountService) -> Result<(), StoreError> {
     };
 
     USAGE_SUMMARY.update(host, owner, set_count).await?;
-    host.write(vec![USAGE_ACCOUNTS.clear(owner)]).await
+    host.write(vec![USAGE_ACTIVE.clear(owner)]).await
 }
 
 async fn remove(owner: &str, host: &AccountService) -> Result<(), StoreError> {
-    host.write(vec![USAGE_ACCOUNTS.clear(owner), USAGE_MESSAGES.clear(owner), USAGE_SUMMARY.clear(owner)])
-        .await
+    host.write(vec![USAGE_ACTIVE.clear(owner), USAGE_MESSAGES.clear(owner), USAGE_SUMMARY.clear(owner)]).await
 }

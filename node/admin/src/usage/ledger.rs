@@ -17,7 +17,7 @@ use muster_proto::store::{Store, StoreError};
 use muster_runtime::domains::StoredDomains;
 use parking_lot::Mutex;
 
-use super::{Month, Record, Tenant, USAGE_ACCOUNTS, USAGE_MESSAGES, UsageRecorder};
+use super::{Month, Record, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, UsageRecorder};
 
 /// The interval between two writes. A crash loses the counts of this time.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -200,12 +200,12 @@ async fn store_accounts(
     }
 
     let owner = record.owner();
-    let known = USAGE_ACCOUNTS.get_many(&owner, &hashes).read(host).await?;
+    let known = USAGE_ACTIVE.get_many(&owner, &hashes).read(host).await?;
     for (hash, ()) in known {
         hashes.remove(&hash);
     }
     if hashes.is_empty() {
         return Ok(());
     }
-    host.write(hashes.iter().map(|hash| USAGE_ACCOUNTS.set(&owner, hash, &())).collect()).await
+    host.write(hashes.iter().map(|hash| USAGE_ACTIVE.set(&owner, hash, &())).collect()).await
 }

@@ -27,19 +27,19 @@ pub use sampling::{MeasuredPage, StoragePage};
 
 table! {
     /// The months that have records. The value says whether the month is closed: its active accounts are only a number then.
-    USAGE_MONTHS: Map<str, bool> = "usage-months", Codec::JSON,
+    pub(crate) USAGE_MONTHS: Map<str, bool> = "usage-months", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The tenants that have records in a month, by [`Tenant::id`].
-    USAGE_TENANTS: Map<str, ()> = "usage-tenants", Codec::EMPTY,
+    pub(crate) USAGE_TENANTS: Map<str, ()> = "usage-tenants", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
     /// The messages of a [`Record`], by the id of the node that has counted them. Only that node writes its field.
     USAGE_MESSAGES: Map<str, u64> = "usage-messages", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// A hash of each active account of a [`Record`], until its month is closed.
-    USAGE_ACCOUNTS: Map<str, ()> = "usage-accounts", Codec::EMPTY,
+    USAGE_ACTIVE: Map<str, ()> = "usage-active", Codec::EMPTY,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
     /// The other figures of a [`Record`].
-    USAGE_SUMMARY: Document<Summary> = "usage-summary", Codec::JSON,
+    pub(crate) USAGE_SUMMARY: Document<Summary> = "usage-summary", Codec::JSON,
     owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
@@ -109,7 +109,7 @@ struct StoredBytes {
 /// The figures of a [`Record`] that single tasks write.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Summary {
+pub(crate) struct Summary {
     /// The largest samples of the month.
     peak: StoredBytes,
     /// The end of the last sample. `None`: the month has no sample.

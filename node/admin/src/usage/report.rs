@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{
-    Month, Record, Tenant, USAGE_ACCOUNTS, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS,
+    Month, Record, Tenant, USAGE_ACTIVE, USAGE_MESSAGES, USAGE_MONTHS, USAGE_SUMMARY, USAGE_TENANTS,
     owner_of_month,
 };
 use crate::site_calls;
@@ -106,7 +106,7 @@ async fn read_row(record: Record, host: &AccountService) -> Result<UsageRow, Sto
     let owner = record.owner();
     let messages = USAGE_MESSAGES.all(&owner).read(host).await?;
     // The closing of a month sets the number before it empties the set. So the set is read first.
-    let accounts_in_set = USAGE_ACCOUNTS.count(&owner).read(host).await?;
+    let accounts_in_set = USAGE_ACTIVE.count(&owner).read(host).await?;
     let summary = USAGE_SUMMARY.get(&owner).read(host).await?.unwrap_or_default();
 
     let has_sample = summary.sampled_at.is_some();

@@ -181,7 +181,7 @@ fn a_sample_has_the_bytes_of_all_archives_and_files() {
     api.write_to_store((1..=3).map(|id| entry("archive", JULIET, id)).collect());
     api.write_to_store(vec![entry("history", HALL, 7)]);
     for owner in [JULIET, HALL] {
-        let size = json!({ "first": 1, "last": 2, "entries": 2, "bytes": 21 }).to_string();
+        let size = json!({ "first": 1, "last": 2, "entries": 2, "bytes": 900 }).to_string();
         api.write_to_store(vec![Write::Put(Key::new("archive-size", owner), size.into())]);
     }
 
@@ -197,7 +197,9 @@ fn a_sample_has_the_bytes_of_all_archives_and_files() {
     }
     api.restart();
 
-    for (domain, archive_bytes) in [("capulet.lit", 50_000 + 31 + 10), ("a.test", 0)] {
+    // The store adds one byte to each entry.
+    let measured_bytes = (5_000 + 1 + 1) * 11;
+    for (domain, archive_bytes) in [("capulet.lit", 900 + measured_bytes), ("a.test", 0)] {
         let is_expected = |row: &Value| row["archive_bytes"] == archive_bytes && row["file_bytes"] == 700_000;
         poll_until("the sample", || sample(&api, domain), is_expected);
     }
@@ -218,15 +220,15 @@ fn old_months_keep_only_their_numbers_and_expire_after_two_years() {
         api.write_to_store(vec![Write::SetField(Key::new(table, owner), field.into(), value.into())]);
     };
     for age in [1, 2, 24, 25] {
-        set("usage-accounts", &owner(age), "one", "");
-        set("usage-accounts", &owner(age), "other", "");
+        set("usage-active", &owner(age), "one", "");
+        set("usage-active", &owner(age), "other", "");
         set("usage-messages", &owner(age), "node", "7");
         set("usage-tenants", &format!("usage/{}", month_before(age)), "capulet.lit/0", "");
         set("usage-months", CLUSTER, &month_before(age), "false");
     }
 
     api.hasten("usage-expiry");
-    let hashes = || [1, 2, 24, 25].map(|age| api.count_in_store("usage-accounts", &owner(age)));
+    let hashes = || [1, 2, 24, 25].map(|age| api.count_in_store("usage-active", &owner(age)));
     poll_until("the hashes", hashes, |counts| *counts == [2, 0, 0, 0]);
 
     for age in [1, 2, 24] {

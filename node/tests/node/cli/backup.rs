@@ -35,6 +35,8 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
 
     init_with_files(&new);
     let running = start(&new);
+    // The first sample of the usage must not make the store count as used.
+    wait_until(|| new.says(&["usage", "csv"], "").contains(",capulet.lit,"));
     assert!(new.refuses(&["restore", text(&file)], "").1.contains("Stop all nodes"));
     running.stop().unwrap();
     let (cut, bytes) = (old.folder.path().join("cut"), std::fs::read(&file).unwrap());
