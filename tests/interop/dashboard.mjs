@@ -313,13 +313,13 @@ await inspect("traffic");
 console.log("the charts have axes");
 
 await open("top");
-await sees(`section[data-key="rooms"] tr[data-key="${ROOM}"]`);
+await sees('section[data-key="addresses"] h2');
 await inspect("top");
-console.log("they see the busiest room");
+console.log("they see the top senders");
 
 await open("usage");
 await sees('tr[data-key="localhost"]');
-await sees('main a:text-is("Download CSV")');
+await sees('main button:text-is("Download CSV")');
 await inspect("usage");
 console.log("they see the usage of the month");
 

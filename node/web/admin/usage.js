@@ -23,6 +23,7 @@ export function usage(main, month = new Date().toISOString().slice(0, 7), site) 
     path: "/usage", query, key: "domains", id: "domain", live: true, row, empty: "No usage is recorded for this month.",
     label: "Usage", columns: ["Domain", "Active accounts", "Messages", "Archives", "Files", "Last sample"],
   });
+  const download = () => h("a", { href: `/api/v1/usage?${new URLSearchParams({ month, format: "csv" })}`, download: true }).click();
   // The page and the list change independently, so each has its own element.
   const head = h("div");
   main.append(head, shown.body);
@@ -34,7 +35,7 @@ export function usage(main, month = new Date().toISOString().slice(0, 7), site) 
       heading(`Usage in ${month}`,
         chooser("Month", [...new Set([month, ...months])], month, "usage"),
         chooser("Site", session.sites, site ?? session.site, `usage/${encodeURIComponent(month)}`),
-        isOwnSite && h("a", { href: `/api/v1/usage?${new URLSearchParams({ month, format: "csv" })}`, download: true }, "Download CSV")),
+        isOwnSite && h("button", { type: "button", onclick: download }, "Download CSV")),
       h("p", { class: "soft" }, "Months are in UTC. Archives and files show the largest sample of the month.",
         session.sites.length > 1 && " Each site counts its own users, so add the rows of all sites."));
   }

@@ -82,7 +82,9 @@ fn any_node_answers_for_all_nodes_or_for_one_and_a_tenant_sees_only_its_domain()
     let before = other.top("")["rooms"]["total"].as_u64().unwrap();
     send_all(&mut romeo, &(message(HALL, "a").repeat(9) + &message(HALL, "last")));
     juliet.until("id='last'");
-    bot.say(&format!("<message from='bot.capulet.lit' to='{JULIET}' id='bot'><body>a</body></message>"));
+    bot.say(&format!(
+        "<message from='bot.capulet.lit' to='{JULIET}/balcony' id='bot'><body>a</body></message>"
+    ));
     juliet.until("id='bot'");
 
     let all = one.top("");
