@@ -327,6 +327,17 @@ assert.equal(await page.locator(".y-axis text").count(), 3 * (await page.locator
 await inspect("traffic");
 console.log("the charts have axes");
 
+await open("top");
+await sees('section[data-key="addresses"] h2');
+await inspect("top");
+console.log("they see the top senders");
+
+await open("usage");
+await sees('tr[data-key="localhost"]');
+await sees('main button:text-is("Download CSV")');
+await inspect("usage");
+console.log("they see the usage of the month");
+
 await open("cluster");
 await press("Kill", "tr[data-node=node-0]");
 await row("node-0", "down");

@@ -6,8 +6,11 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::System;
+use crate::diagnostics::connections::PageRange;
 use crate::diagnostics::push_failures::FailingAppServer;
-use crate::diagnostics::{LoginAttempt, LoginHistory, LoginResult, TooManyTraces, Trace, TracePage};
+use crate::diagnostics::{
+    LoginAttempt, LoginHistory, LoginResult, TooManyTraces, TopCounters, Trace, TracePage, UsageCounters,
+};
 use crate::runtime::clock::now;
 
 impl System {
@@ -25,6 +28,22 @@ impl System {
     /// Adds an attempt that did not come over XMPP to the login history.
     pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
         self.context.diagnostics.record_login(&self.context.options, attempt, result);
+    }
+
+    /// The accounts, rooms, domains and IP addresses that cause the most stanzas on this node.
+    pub fn top_counters(&self) -> &TopCounters {
+        &self.context.diagnostics.top
+    }
+
+    /// The usage of domains that this node has counted and not stored yet.
+    pub fn usage_counters(&self) -> &UsageCounters {
+        &self.context.diagnostics.usage
+    }
+
+    /// A page of the accounts and guests of this node that have a session. It asks no entity.
+    pub fn online_addresses(&self, range: &PageRange) -> Vec<BareJid> {
+        let (_, page) = self.context.diagnostics.online.page(range);
+        page.iter().filter_map(|(address, _)| BareJid::stored(address).ok()).collect()
     }
 
     /// The traces that run, and those that have ended recently.

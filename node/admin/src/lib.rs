@@ -24,9 +24,11 @@ pub mod settings;
 pub mod site_calls;
 pub mod sites;
 pub mod support_bundle;
+pub mod top;
 pub mod totp;
 pub mod traces;
 pub mod traffic;
+pub mod usage;
 pub mod users;
 
 use std::sync::{Arc, OnceLock};
@@ -39,6 +41,10 @@ use muster_runtime::directories::Directories;
 pub struct AdminState {
     /// The metrics of the last hour.
     traffic: traffic::Traffic,
+    /// The largest causes of stanzas in the last minutes.
+    top: top::TopHistory,
+    /// The usage of domains on its way to the store.
+    usage: usage::Ledger,
     /// Recent events of the cluster's members.
     events: member_events::Events,
     /// The sessions with the most queued messages.

@@ -77,6 +77,7 @@ macro_rules! requests {
 requests! {
     "events": Events -> Vec<member_events::Event> = |node| Ok(node.admin.events.all());
     "traffic": Traffic -> traffic::NodeTraffic = |node| Ok(node.admin.traffic.last_hour());
+    "top" READ: Top(minutes: usize) -> super::top::NodeTop = |node| Ok(node.admin.top.read(&node.system, minutes));
     "health" READ: Health -> health::NodeHealth =
         |node| Ok(health::of_node(&node.system, &node.config, &node.certificates, &node.domains));
     "settings": Settings -> settings::NodeSettings = |node| Ok(settings::of_node(&node.config));
@@ -120,8 +121,12 @@ requests! {
     "domains": ReadDomains -> bool = |node| {
         let is_read = node.domains.refresh().await.is_ok();
         node.domains.close_sessions(&node.system);
+        node.admin.usage.collect(&node.system, &node.domains);
         Ok(is_read)
     };
+    /// The node measures the archives and files of some addresses of a domain.
+    "measure-storage" READ: MeasureStorage(page: super::usage::StoragePage) -> super::usage::MeasuredPage =
+        |node| super::usage::measure(&node.system, page).await;
     /// The node reads the changed delivery rules, and answers with its counters of one list.
     "rules": ReadRules(owner: String) -> HashMap<String, u64> = |node| {
         let is_read = node.system.reload_groups().await;

@@ -303,6 +303,16 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "domain resume" ["example.net"] uses: "POST /domains/{name}/{action}";
     "domain remove" ["example.net --yes"] uses: "DELETE /domains/{name}";
 
+    /// The usage of each domain in a month, for invoices
+    "usage";
+    /// Show the active accounts, the messages, and the bytes of archives and files
+    "usage list" ["", "--month 2027-01 --domain example.net"]
+        call: "GET /usage", omit: "format", list: "domains", hint: super::usage::HINT,
+        columns: "domain added active_accounts messages archive_bytes file_bytes sampled_at";
+    /// Print the same figures as CSV
+    "usage csv" ["--month 2027-01"]
+        call: "GET /usage", omit: "format limit", list: "domains", hint: super::usage::HINT, print: Some(super::usage::print_csv);
+
     /// The LDAP directory of a domain
     "directory";
     "directory test" ["juliet --password"];
@@ -405,6 +415,8 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "cluster events" [""] call: "GET /cluster/events", list: "events", columns: "at node what took_ms";
     /// Show the present load of each node. Rates are per second, and --json has the last hour
     "cluster traffic" [""] call: "GET /cluster/traffic", print: Some(cluster::print_traffic);
+    /// Show the accounts, rooms, domains and IP addresses that have caused the most stanzas in the last minutes
+    "cluster top" ["", "--node node-2 --minutes 1"] call: "GET /cluster/top", print: Some(super::top::print);
     /// Show the slot of an account or a room, its owner, and the nodes that would take over
     "cluster ring JID" ["juliet@example.org"]
         call: "GET /ring", done: "address     {jid}\nslot        {slot}\nowner       {owner}\npreference  {preference}";

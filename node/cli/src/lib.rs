@@ -38,7 +38,9 @@ pub mod serve;
 mod settings;
 mod site;
 mod support_bundle;
+mod top;
 mod up;
+mod usage;
 mod user;
 
 use std::path::PathBuf;

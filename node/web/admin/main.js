@@ -15,8 +15,10 @@ import { rooms } from "./rooms.js";
 import { servers } from "./servers.js";
 import { settings } from "./settings.js";
 import { sites } from "./sites.js";
+import { topSenders } from "./top.js";
 import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
+import { usage } from "./usage.js";
 import { users } from "./users.js";
 
 /** The administrator of a domain does not see the pages about the cluster. */
@@ -29,6 +31,7 @@ const PAGES = {
   sites: { group: "Status", title: "Sites", page: sites, help: "sites", isShown: () => session.cluster && session.site },
   health: { group: "Status", title: "Health", page: health, help: "doctor", isShown: forCluster },
   traffic: { group: "Status", title: "Traffic", page: traffic, help: "monitoring", isShown: forCluster },
+  top: { group: "Status", title: "Top senders", page: topSenders, help: "operations#who-makes-a-node-busy" },
   servers: { group: "Status", title: "Servers", page: servers, help: "federation", isShown: forCluster },
   users: { group: "People", title: "Users", page: users, help: "accounts", isShown: alsoForHelpdesk },
   groups: { group: "People", title: "Groups", page: groups, help: "groups" },
@@ -39,6 +42,7 @@ const PAGES = {
   trace: { group: "People", title: "Troubleshooting", page: trace, help: "troubleshooting", isShown: alsoForHelpdesk },
   settings: { group: "Server", title: "Settings", page: settings, help: "configuration", isShown: forCluster },
   domains: { group: "Server", title: "Domains", page: domains, help: "domains" },
+  usage: { group: "Server", title: "Usage", page: usage, help: "usage" },
   tokens: { group: "Server", title: "API tokens", page: tokens, help: "api", isShown: forCluster },
   webhooks: { group: "Server", title: "Webhooks", page: webhooks, help: "events", isShown: forCluster },
   backups: { group: "Server", title: "Backups", page: backups, help: "backup", isShown: forCluster },

@@ -47,7 +47,9 @@ mod sites;
 mod support_bundle;
 #[cfg(test)]
 mod tests;
+mod top;
 mod totp;
+mod usage;
 mod webhooks;
 
 use actix_web::body::BoxBody;
@@ -173,6 +175,8 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/events" READ => cluster::events;
     /// The metrics of the last hour of each node.
     get "/cluster/traffic" READ => cluster::traffic;
+    /// The accounts, rooms, domains and IP addresses that have caused the most stanzas in the last minutes.
+    get "/cluster/top" by_handler(Scope::Read) => top::show;
     /// Warnings with their fixes, and certificates.
     get "/cluster/health" READ => cluster::health;
     /// The findings of `muster doctor`. The probes run only if the last report is some minutes old.
@@ -271,6 +275,8 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/domains/{name}" ALL => domains::remove;
     /// `suspend` ends all sessions of an added domain and keeps its data; `resume` ends that.
     post "/domains/{name}/{action}" DOMAINS => domains::act;
+    /// The usage of each domain in a month, for invoices: active accounts, messages, and bytes of archives and files.
+    get "/usage" by_handler(Scope::Read).or(Scope::Domains) => usage::list;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.

@@ -26,6 +26,8 @@ mod sites;
 mod tasks;
 mod tenants;
 mod tickets;
+mod top;
+mod usage;
 
 use std::net::{SocketAddr, TcpListener};
 
