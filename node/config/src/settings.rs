@@ -86,8 +86,12 @@ fn hide(text: &str, hides_paths: bool) -> String {
         text.match_indices("password").find(|(at, key)| text[at + key.len()..].trim_start().starts_with('='));
     let text = &password.map_or_else(|| text.to_owned(), |(at, _)| format!("{}{HIDDEN}", &text[..at]));
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
+    let secret_start = |text: &str| if hides_paths { text.find(['/', '?']) } else { text.find('?') };
+
     // A password may contain any character, so it ends at the last @.
     let (user, rest) = match rest.rsplit_once('@') {
+        // This @ can also belong to a secret path or query, so the text on both sides can be secret.
+        Some((before, _)) if secret_start(before).is_some() => return format!("{scheme}://{HIDDEN}"),
         Some((credentials, rest)) => match credentials.split_once(':') {
             Some((user, _)) => (format!("{user}:{HIDDEN}@"), rest),
             // Without a password, the user of an HTTP URL is often a token.
@@ -96,8 +100,8 @@ fn hide(text: &str, hides_paths: bool) -> String {
         },
         None => (String::new(), rest),
     };
-    let end = if hides_paths { rest.find(['/', '?']) } else { rest.find('?') };
-    match end {
+
+    match secret_start(rest) {
         Some(end) if end + 1 < rest.len() => format!("{scheme}://{user}{}{HIDDEN}", &rest[..=end]),
         _ => format!("{scheme}://{user}{rest}"),
     }
@@ -135,6 +139,8 @@ mod tests {
             ("https://hooks.example.org/services/T0/s3cret", true, "https://hooks.example.org/…"),
             ("https://hooks.example.org?key=s3cret", true, "https://hooks.example.org?…"),
             ("https://chat.example.org/", true, "https://chat.example.org/"),
+            ("https://host/hook?key=a@s3cret", false, "https://…"),
+            ("https://host/a@s3cret", true, "https://…"),
             ("https://token@host/users", false, "https://…@host/users"),
             ("host=db password = 'a b'", false, "host=db …"),
             ("postgres://db/m?password=a@b", false, "postgres://db/m?…"),
