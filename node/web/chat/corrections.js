@@ -1,9 +1,11 @@
-// Changes to the behaviour of Converse.js 14. `tests/interop/browser.mjs` checks them after an upgrade of that library.
+// Changes to the behaviour of Converse.js 14. `make test-long T=browser` checks them after an upgrade of that library.
 
 /** The status code of XEP-0045 §10.1.1. */
 const ROOM_CREATED = "201";
 const WASM = `${location.origin}/chat/curve25519_compiled.wasm`;
 const DEVICE_LISTS = 'items[node="eu.siacs.conversations.axolotl.devicelist"] device, items[node="urn:xmpp:omemo:2:devices"] device';
+/** The attributes of messages that Converse.js keeps in a conversation, but does not show with the name of their author. */
+const WITHOUT_AUTHOR = ["dangling_moderation", "dangling_reaction", "dangling_retraction", "is_only_key", "template_hook"];
 
 /** Applies all changes. */
 export function correct(_converse, hasOmemo) {
@@ -11,6 +13,7 @@ export function correct(_converse, hasOmemo) {
   createPersistentRooms(_converse.exports.MUC.prototype);
   showUploadErrors(_converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
   listOccupantsOnce(_converse.exports.MUCOccupants.prototype);
+  showRightAuthors(api, _converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
   listRoomsAtOnce();
   keepMessageHandlers(api);
   requestRoster(_converse);
@@ -26,6 +29,31 @@ function loadFilesEarly(api, hasOmemo) {
   const otherFetch = fetch;
   const wasm = fetch(WASM).then((response) => response.blob());
   window.fetch = async (url, options) => (String(url) === WASM ? new Response(await wasm) : otherFetch(url, options));
+}
+
+/**
+ * A message that follows another one of its author has no heading. Converse.js decides this when it draws the message, and keeps the
+ * decision when the predecessor changes. It also counts predecessors that it does not show. Both put a message under another name.
+ */
+function showRightAuthors(api, ...messages) {
+  const isUploading = (message) => message.get("file") && message.get("upload") !== "success";
+  const showsAuthor = (message) => !isUploading(message) && !WITHOUT_AUTHOR.some((name) => message.get(name));
+  for (const message of messages) {
+    const { isFollowup } = message;
+    message.isFollowup = function () {
+      return isFollowup.call(this) && showsAuthor(this.collection.at(this.collection.indexOf(this) - 1));
+    };
+  }
+
+  // Converse.js updates the history after each addition, removal or change of a message.
+  const history = api.elements.registry["converse-message-history"].prototype;
+  const { updated } = history;
+  history.updated = function (changes) {
+    updated.call(this, changes);
+    for (const view of this.querySelectorAll("converse-chat-message")) {
+      if (Boolean(view.querySelector(".chat-msg--followup")) !== view.model.isFollowup()) view.requestUpdate();
+    }
+  };
 }
 
 /** The list of rooms would first ask for the address of a service, which a new user does not know. */
