@@ -54,13 +54,14 @@ def crates():
 
 
 def npm_packages():
-    """Converse.js and its dependencies, of which the web chat is built, and the library for OMEMO."""
-    for path, package in json.loads(Path('node/web/package-lock.json').read_text())['packages'].items():
-        if 'integrity' in package:
-            name, version = path.rpartition('node_modules/')[2], package['version']
-            algorithm, digest = package['integrity'].split('-')
-            hashes = [{'alg': algorithm.upper().replace('SHA', 'SHA-'), 'content': base64.b64decode(digest).hex()}]
-            yield component(f'pkg:npm/{urllib.parse.quote(name)}@{version}', name, version, package.get('license'), hashes=hashes)
+    """Converse.js, the libraries in its bundle, and the library for OMEMO. The dependencies in package-lock.json are not shipped."""
+    converse = json.loads(Path('node/web/package-lock.json').read_text())['packages']['node_modules/converse.js']
+    algorithm, digest = converse['integrity'].split('-')
+    hashes = [{'alg': algorithm.upper().replace('SHA', 'SHA-'), 'content': base64.b64decode(digest).hex()}]
+    yield component(f'pkg:npm/converse.js@{converse["version"]}', 'converse.js', converse['version'], converse['license'], hashes=hashes)
+    bundled = json.loads(Path('node/web/bundled.json').read_text())
+    for name, library in (bundled['modules'] | bundled['copies']).items():
+        yield component(f'pkg:npm/{urllib.parse.quote(name)}@{library["version"]}', name, library['version'], library['license'])
     version = re.search(r'libomemo\.js\D+(\d+(\.\d+)+)', Path('node/web/LICENSE-libomemo.txt').read_text())[1]
     yield component(f'pkg:npm/libomemo.js@{version}', 'libomemo.js', version, 'GPL-3.0-only')
 

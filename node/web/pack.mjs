@@ -4,6 +4,7 @@ import { cpSync, mkdirSync, readFileSync, readdirSync, rmSync, statSync, writeFi
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
+import { checkBundled } from "./bundled.mjs";
 
 const [from, to, omemo] = process.argv.slice(2);
 const here = dirname(fileURLToPath(import.meta.url));
@@ -18,6 +19,7 @@ function add(name, path) {
   else writeFileSync(join(to, name), content);
 }
 
+checkBundled(converse);
 rmSync(to, { recursive: true, force: true });
 for (const name of readdirSync(join(here, "chat"))) if (name !== "chat.html") add(name, join(here, "chat", name));
 add("LICENSE-converse.js", join(converse, "LICENSE"));

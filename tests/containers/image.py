@@ -62,7 +62,8 @@ def check_process():
     authorities = ssl.create_default_context(cafile=process / 'root/etc/ssl/certs/ca-certificates.crt').get_ca_certs()
     expect("Let's Encrypt is trusted", any('ISRG Root X1' in str(authority['subject']) for authority in authorities), True)
     listed = {part['purl'].split('@')[0] for part in json.loads(Path(SBOM).read_text())['components']}
-    expect('parts that the SBOM lacks', {'pkg:cargo/actix', 'pkg:npm/converse.js', 'pkg:npm/libomemo.js'} - listed, set())
+    expect('parts that the SBOM lacks', {'pkg:cargo/actix', 'pkg:npm/converse.js', 'pkg:npm/strophe.js', 'pkg:npm/libomemo.js'} - listed, set())
+    expect('the SBOM has a package that npm installs but the chat lacks', 'pkg:npm/prettier' in listed, False)
     expect('the SBOM has OpenSSL', any(purl.startswith('pkg:deb/') and 'libssl' in purl for purl in listed), True)
     print('ok: user 10001, read-only, no capabilities, certificate authorities, SBOM')
 
