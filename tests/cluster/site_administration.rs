@@ -161,8 +161,16 @@ fn pages_work_at_another_site(verona: &Nodes) -> String {
     let form = format!("action=login&jid={ROMEO}&password=another-password");
     let (status, cookie, _) = browse(verona, "POST /account", "", &form);
     assert_eq!(status, 303);
-    assert!(browse(verona, "GET /account", &cookie, "").2.contains(ROMEO));
-    log_in("another-password").1
+    let (_, _, page) = browse(verona, "GET /account", &cookie, "");
+    assert!(page.contains(ROMEO));
+
+    let csrf = page.split_once("name=\"csrf\" value=\"").unwrap().1.split('"').next().unwrap();
+    let submit = |fields: &str| browse(verona, "POST /account", &cookie, &format!("csrf={csrf}&{fields}"));
+    let (status, _, file) = submit("action=export");
+    assert!(status == 200 && file.contains("\"kind\":\"offline\"") && file.contains("Come"), "{file}");
+    assert_eq!(submit("action=password&current=another-password&password=a-third-password").0, 200);
+    assert_eq!(submit("action=export").0, 401);
+    log_in("a-third-password").1
 }
 
 fn a_removed_domain_is_erased_at_each_site(verona: &Nodes, mantua: &Nodes) {

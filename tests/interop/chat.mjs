@@ -5,12 +5,12 @@ import { chromium } from "playwright-core";
 /** Only detects a hang. */
 export const WAIT_MS = Number(process.env.WAIT_MS ?? 60_000);
 
-/** Starts a browser with one profile. `faults` collects errors of scripts, requests to other hosts, and stream errors. */
-export async function start() {
+/** Starts a browser with one profile, which has these `options` of Playwright. `faults` collects errors of scripts, requests to other hosts, and stream errors. */
+export async function start(options) {
   // As root, and only then, Chromium does not start with its sandbox.
   const args = process.getuid() === 0 ? ["--no-sandbox"] : [];
   const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
-  const context = await browser.newContext({ viewport: { width: 1100, height: 720 } });
+  const context = await browser.newContext({ viewport: { width: 1100, height: 720 }, ...options });
   context.setDefaultTimeout(WAIT_MS);
   const faults = [];
   const isForeign = (url) => /^(http|ws)/.test(url) && new URL(url).hostname !== "localhost";

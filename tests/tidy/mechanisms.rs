@@ -140,7 +140,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("node/import/", 1),
     ("node/admin/src/", 2),
     ("node/http/src/", 1),
-    ("node/routes/src/", 13),
+    ("node/routes/src/", 14),
     ("node/runtime/src/", 9),
     ("", 0),
 ];

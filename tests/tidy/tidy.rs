@@ -10,6 +10,7 @@ mod layers;
 mod mechanisms;
 mod queues;
 mod test_kit;
+mod translations;
 
 use std::path::{Path, PathBuf};
 

@@ -147,7 +147,7 @@ impl Archives {
     pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let mut after = None;
         loop {
-            let (records, next) = self.export_page(address, after.as_deref()).await?;
+            let (records, next) = self.export_page(address, after.as_deref(), None).await?;
             records.iter().try_for_each(|record| writeln!(out, "{record}"))?;
             let Some(next) = next else { return Ok(()) };
             after = Some(next);
@@ -155,10 +155,13 @@ impl Archives {
     }
 
     /// Some records of [`Archives::export_json`], and the `after` of the next page: a table and an id. Only a log ends a page.
+    ///
+    /// `running` are the options of a running node, which has the shared groups. Without them, the first page reads all groups.
     pub async fn export_page(
         &self,
         address: &str,
         after: Option<&str>,
+        running: Option<&Options>,
     ) -> Result<(Vec<Value>, Option<String>), ArchiveError> {
         let (account, store, mut records) = (self.account(address).await?, &*self.storage, vec![]);
         let tables = Vec::from_iter(catalogue::all().filter(|table| is_exported(table)));
@@ -169,7 +172,7 @@ impl Archives {
         let (first, mut after) = after.map_or(Some((0, None)), position).ok_or(ArchiveError::Cursor)?;
         if after.is_none() {
             let contacts = ROSTER.all(&account).read(store).await?;
-            for (contact, item) in self.with_shared_contacts(&account, contacts).await? {
+            for (contact, item) in self.with_shared_contacts(&account, contacts, running).await? {
                 records.push(json!({"kind": ROSTER.name, "name": contact, "value": item}));
             }
         }
@@ -226,7 +229,7 @@ impl Archives {
         let mut stored = export::Stored::read(&*self.providers, account).await?;
         // Another server would keep shared contacts as personal ones for ever.
         if matches!(receiver, Receiver::User) {
-            stored.roster = self.with_shared_contacts(account, stored.roster).await?;
+            stored.roster = self.with_shared_contacts(account, stored.roster, None).await?;
         }
         let [begin, user_end] = export::user(account);
         out.write_all(&[&begin, keys, &contents(stored, receiver, muster_actors::now())].concat())?;
@@ -252,7 +255,15 @@ impl Archives {
         &self,
         account: &BareJid,
         personal: Vec<(BareJid, Item)>,
+        running: Option<&Options>,
     ) -> Result<Vec<(BareJid, Item)>, StoreError> {
+        if let Some(options) = running {
+            return Ok(roster::with_shared_contacts(
+                personal,
+                account,
+                options.groups.visible(account, options),
+            ));
+        }
         let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
         groups::reload_all(&host, &mut Affected::default()).await?;
         Ok(roster::with_shared_contacts(

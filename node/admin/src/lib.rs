@@ -14,6 +14,7 @@ pub mod join;
 pub mod link;
 pub mod logins;
 pub mod member_events;
+pub mod own_account;
 pub mod password_links;
 pub mod queued_messages;
 pub mod rotation;

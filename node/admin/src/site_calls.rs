@@ -23,6 +23,8 @@ pub enum Call {
     LogIn(Origin, BareJid, String, Option<String>),
     /// Ends a single sign-on for this page. Gives an `HttpReply` whose body is the secret of the session.
     SignOn(Origin, Identity, Value),
+    /// Reads the data of the account with this session of the account page, after this position. Gives an `HttpReply` with a page.
+    Export(String, Option<String>),
     /// Gives the validity of the session with this token.
     CheckSession(String),
     /// Ends the session with this token.
@@ -86,6 +88,7 @@ impl Call {
             Self::Http(..) | Self::LogIn(..) | Self::CheckSession(_) | Self::EndSession(_) => {
                 Senders::Checked
             }
+            Self::Export(..) => Senders::Checked,
             Self::SignOn(..) | Self::Fingerprint(..) => Senders::All,
         }
     }

@@ -282,7 +282,7 @@ impl Users {
         }
     }
 
-    async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
+    pub(super) async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
         let refused = |error: String| UserError::Password(jid.clone(), error);
         if password.len() > records::PASSWORD_BYTES_MAX {
             return Err(refused(format!("it is longer than {} bytes", records::PASSWORD_BYTES_MAX)));

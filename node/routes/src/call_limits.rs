@@ -53,6 +53,7 @@ impl CallLimits {
                 &self.api
             }
             Call::Http(..) | Call::LogIn(..) | Call::SignOn(..) | Call::Fingerprint(..) => &self.logins,
+            Call::Export(..) => &self.logins,
             Call::Rotation(_) | Call::SiteRotation(_) => &self.api,
             Call::CheckSession(_) => &self.session_checks,
         };

@@ -1,5 +1,6 @@
 //! `/chat`: Converse.js, configured for this server.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use actix_web::http::header::CACHE_CONTROL;
@@ -8,7 +9,8 @@ use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use url::Url;
 
-use super::page::html;
+use super::language::Language;
+use super::page::{alert, html, translated};
 use super::sso::DomainQuery;
 use super::state::Shared;
 use super::static_file;
@@ -51,6 +53,10 @@ pub(super) struct Settings {
     omemo: bool,
     /// Whether the cluster is a site, so that a message can wait for another one.
     sites: bool,
+    /// The tag of the language that the browser has asked for.
+    language: &'static str,
+    /// The texts that the page adds to Converse.js in that language, by their English texts.
+    texts: BTreeMap<String, String>,
 }
 
 impl Settings {
@@ -95,7 +101,10 @@ pub(super) async fn page(
     chat: Data<Settings>,
 ) -> HttpResponse {
     if let Some(text) = listener.domain_of(request.head()).and_then(|domain| domain.unavailability()) {
-        let mut response = html("Chat", &format!("<h1>Chat</h1>\n<p>{}</p>\n", super::page::escaped(&text)));
+        let language = Language::of(&request);
+        let title = language.text("Chat");
+        let mut response =
+            translated(language, &title, &format!("<h1>{title}</h1>\n{}", alert(language, &text)));
         *response.status_mut() = actix_web::http::StatusCode::SERVICE_UNAVAILABLE;
         return response;
     }
@@ -134,7 +143,9 @@ pub(super) async fn settings(
         (settings.title, settings.rooms) = (domain.title.clone(), Some(domain.conference.clone()));
         settings.registration = domain.registration;
     }
-    HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(settings)
+    let language = Language::of(&request);
+    (settings.language, settings.texts) = (language.tag(), language.chat_texts());
+    language.declare(HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(settings))
 }
 
 fn find(request: &HttpRequest, chat: &Settings, name: &str) -> Option<HttpResponse> {

@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::api::ApiError;
 use super::forwarding::HomePage;
-use super::invite::starting;
-use super::page::{escaped, private, with_scripts};
+use super::language::Language;
+use super::page::{escaped, private, starting, with_scripts};
 use super::state::Shared;
 use muster_http::HttpListener;
 
@@ -37,13 +37,14 @@ pub(super) async fn begin_session(
 }
 
 /// The page whose script passes a device password to the chat.
-pub(super) fn open(account: &BareJid, password: &str) -> HttpResponse {
+pub(super) fn open(language: Language, account: &BareJid, password: &str) -> HttpResponse {
     let (account, password) = (escaped(account.as_str()), escaped(password));
+    let text = language.text("The chat opens. It needs JavaScript.");
     let body = format!(
-        "<p>The chat opens. It needs JavaScript.</p>\n\
+        "<p>{text}</p>\n\
          <script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" data-sso=\"true\"></script>\n"
     );
-    with_scripts(private("Chat", actix_web::http::StatusCode::OK, &body))
+    with_scripts(private(language, &language.text("Chat"), actix_web::http::StatusCode::OK, &body))
 }
 
 /// The credentials that a page gives up.
@@ -73,7 +74,7 @@ pub(super) async fn log_out(
     shared: Data<Shared>,
     logout: Json<Logout>,
 ) -> Result<HttpResponse, ApiError> {
-    let Some(system) = shared.system() else { return Ok(starting()) };
+    let Some(system) = shared.system() else { return Ok(starting(&request)) };
     let account = BareJid::new(&logout.jid).map_err(|_| ApiError::bad_request("jid is not an address"))?;
     let devices = system.providers().exists(&account).await?.map(|found| found.devices).unwrap_or_default();
     if let Some(device) = devices.into_iter().find(|it| it.expires.is_some() && it.matches(&logout.password))

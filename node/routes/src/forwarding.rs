@@ -13,7 +13,7 @@ use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
 use actix_web::http::header::{COOKIE, HOST, USER_AGENT};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Bytes, Data};
-use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, Route};
+use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, Route};
 use futures_util::stream;
 use jid::BareJid;
 use muster_actors::{System, now};
@@ -27,10 +27,10 @@ use tokio::sync::{OnceCell, mpsc};
 
 use super::api::{self, ApiError};
 use super::call_limits::CallLimits;
-use super::page::{escaped, private};
+use super::page::unavailable;
 use super::reply::{HttpReply, invalid_answer};
-use super::sso;
 use super::state::Shared;
+use super::{account, sso};
 use muster_admin::rpc::{self, query_all};
 use muster_admin::sessions::SessionToken;
 use muster_admin::site_calls::{Call, HttpCall, KnownCaller, Origin, other_home};
@@ -166,13 +166,7 @@ async fn page_at_home<P: HomePage>(
         let response = match ask_home::<P>(request.request(), &system, body).await {
             Ok(None) => return next.call(request).await,
             Ok(Some(page)) => page.respond(request.request(), &system),
-            Err(error) => {
-                let text = escaped(&error.to_string());
-                let body = format!(
-                    "<h1>This page is unavailable</h1>\n<p class=\"problem\" role=\"alert\">{text}</p>\n"
-                );
-                private("Unavailable", error.status_code(), &body)
-            }
+            Err(error) => unavailable(request.request(), &error),
         };
         return Ok(request.into_response(response));
     }
@@ -241,6 +235,9 @@ impl Responder {
                 json!(
                     HttpReply::of_login(sso::begin_session(shared, system, &origin, &user, page).await).await
                 )
+            }
+            Call::Export(token, after) => {
+                json!(account::export::answer_site(shared, system, parse(&token)?, after.as_deref()).await)
             }
             Call::CheckSession(token) => {
                 let token = parse(&token)?.through(Some(from));

@@ -6,13 +6,13 @@ use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
-use muster_proto::accounts::registration;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::stream::Registrant;
 use qrcodegen::{QrCode, QrCodeEcc};
 use serde::Deserialize;
 
-use super::page::{escaped, html, organisation, private, with_scripts};
+use super::language::Language;
+use super::page::{alert, bold, escaped, organisation, private, starting, translated, with_scripts};
 use crate::state::Shared;
 use muster_http::HttpListener;
 
@@ -33,7 +33,7 @@ pub(super) struct RegistrationForm {
 }
 
 /// Finds the invitation at the domain after the `@`, or else at a domain of the configuration file.
-async fn find(system: &System, text: &str) -> Result<(Token, Invitation), HttpResponse> {
+async fn find(language: Language, system: &System, text: &str) -> Result<(Token, Invitation), HttpResponse> {
     let (options, (text, name)) = (&*system.options(), text.split_once('@').unwrap_or((text, "")));
     let named = jid::BareJid::new(name).ok().and_then(|name| options.domain(name.as_str()));
     for domain in named.into_iter().chain(options.domains.configured().filter(|_| name.is_empty())) {
@@ -43,79 +43,100 @@ async fn find(system: &System, text: &str) -> Result<(Token, Invitation), HttpRe
             return Ok((token, invitation));
         }
     }
-    let mut response = html(
-        "Invitation",
-        "<h1>This invitation is not valid</h1>\n<p>It was used, or it is too old. Please ask for a new one.</p>\n",
+    let body = format!(
+        "<h1>{}</h1>\n<p>{}</p>\n",
+        language.text("This invitation is not valid"),
+        language.text("It was used, or it is too old. Please ask for a new one."),
     );
+    let mut response = translated(language, &language.text("Invitation"), &body);
     *response.status_mut() = StatusCode::NOT_FOUND;
     Err(response)
 }
 
-pub(super) fn starting() -> HttpResponse {
-    HttpResponse::ServiceUnavailable().body("The server is starting. Please try again in a moment.\n")
-}
-
 /// The page of an invitation.
-pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting() };
-    match find(&system, &text).await {
-        Ok((token, invitation)) => show(&system, &token, &invitation, None),
+pub(super) async fn page(request: HttpRequest, shared: Data<Shared>, text: Path<String>) -> HttpResponse {
+    let Some(system) = shared.system() else { return starting(&request) };
+    let language = Language::of(&request);
+    match find(language, &system, &text).await {
+        Ok((token, invitation)) => show(language, &system, &token, &invitation, None),
         Err(response) => response,
     }
 }
 
-fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option<&str>) -> HttpResponse {
+fn show(
+    language: Language,
+    system: &System,
+    token: &Token,
+    invitation: &Invitation,
+    problem: Option<&str>,
+) -> HttpResponse {
     let domain = escaped(token.owner.domain().as_str());
     let domain_options = system.options().domain(token.owner.domain().as_str());
     let title = domain_options.as_deref().map_or_else(|| domain.clone(), organisation);
     let lead = match token.owner.node() {
         Some(_) if invitation.contact => {
-            format!("{} invites you to chat", escaped(token.owner.as_str()))
+            language.format("{address} invites you to chat.", &[("address", &escaped(token.owner.as_str()))])
         }
-        _ => format!("You are invited to chat at {domain}"),
+        _ => language.format("You are invited to chat at {domain}.", &[("domain", &domain)]),
     };
-    let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}.</p>\n");
-    let link = domain_options.and_then(|domain| token.web_page(&domain));
-    if let Some(code) = qr_code(&link.unwrap_or_else(|| invitation.uri(token)), "this invitation") {
-        body.push_str(&format!(
-            "<figure>{code}<figcaption>Scan to continue on a phone</figcaption></figure>\n"
-        ));
+    let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
+
+    let link =
+        domain_options.and_then(|domain| token.web_page(&domain)).unwrap_or_else(|| invitation.uri(token));
+    if let Some(code) = qr_code(&link, &language.text("QR code of this invitation")) {
+        let caption = language.text("Scan to continue on a phone");
+        body += &format!("<figure>{code}<figcaption>{caption}</figcaption></figure>\n");
     }
-    if let Some(problem) = problem {
-        body.push_str(&format!("<p class=\"problem\">{}</p>\n", escaped(problem)));
-    }
+    body.extend(problem.map(|problem| alert(language, problem)));
     if invitation.account {
-        let username = match &invitation.name {
-            Some(name) => format!("<p>Your address will be <b>{}</b>.</p>\n", escaped(name)),
-            None => format!(
-                "<label for=\"username\">User name (your address will be <i>name</i>@{domain})</label>\n\
-                 <input id=\"username\" name=\"username\" required autocomplete=\"username\" autocapitalize=\"none\">\n"
-            ),
-        };
-        body.push_str(&format!(
-            "<h2>Make an account</h2>\n<form method=\"post\">\n{username}\
-             <label for=\"password\">Password</label>\n\
-             <input id=\"password\" name=\"password\" type=\"password\" required autocomplete=\"new-password\">\n\
-             <button>Make the account</button>\n</form>\n"
-        ));
+        body += &registration_form(language, &domain, invitation.name.as_deref());
     }
-    let uri = escaped(&invitation.uri(token));
-    body.push_str(&format!(
-        "<h2>Use an app</h2>\n<p>Install one of these apps. Then return to this page, and open the invitation.</p>\n\
-         {APPS}<p><a class=\"button\" href=\"{uri}\">Open the invitation in the app</a></p>\n"
-    ));
-    html("Invitation", &body)
+
+    body += &format!(
+        "<h2>{}</h2>\n<p>{}</p>\n{APPS}<p><a class=\"button\" href=\"{}\">{}</a></p>\n",
+        language.text("Use an app"),
+        language.text("Install one of these apps. Then return to this page, and open the invitation."),
+        escaped(&invitation.uri(token)),
+        language.text("Open the invitation in the app"),
+    );
+    translated(language, &language.text("Invitation"), &body)
 }
 
-/// A QR code as SVG. `None`: the text is too long.
-pub(super) fn qr_code(text: &str, subject: &str) -> Option<String> {
+/// The form for a new account. `domain` is HTML, and `reserved` is the address that the invitation prescribes.
+fn registration_form(language: Language, domain: &str, reserved: Option<&str>) -> String {
+    let example = format!("<i>{}</i>@{domain}", language.text("name"));
+    let username = match reserved {
+        Some(address) => {
+            format!(
+                "<p>{}</p>\n",
+                language.format("Your address will be {address}.", &[("address", &bold(address))])
+            )
+        }
+        None => format!(
+            "<label for=\"username\">{}</label>\n\
+             <input id=\"username\" name=\"username\" required autocomplete=\"username\" autocapitalize=\"none\">\n",
+            language.format("User name (your address will be {address})", &[("address", &example)]),
+        ),
+    };
+    format!(
+        "<h2>{}</h2>\n<form method=\"post\">\n{username}<label for=\"password\">{}</label>\n\
+         <input id=\"password\" name=\"password\" type=\"password\" required autocomplete=\"new-password\">\n\
+         <button>{}</button>\n</form>\n",
+        language.text("Make an account"),
+        language.text("Password"),
+        language.text("Make the account"),
+    )
+}
+
+/// A QR code as SVG, with a label in HTML for screen readers. `None`: the text is too long.
+pub(super) fn qr_code(text: &str, label: &str) -> Option<String> {
     let code = QrCode::encode_text(text, QrCodeEcc::Medium).ok()?;
     let modules = (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y)));
     let dark = modules.filter(|(x, y)| code.get_module(*x, *y));
     let path: String = dark.map(|(x, y)| format!("M{} {}h1v1h-1z", x + QR_BORDER, y + QR_BORDER)).collect();
     let size = code.size() + 2 * QR_BORDER;
     Some(format!(
-        "<svg class=\"qr\" role=\"img\" aria-label=\"QR code of {subject}\" viewBox=\"0 0 {size} {size}\" \
+        "<svg class=\"qr\" role=\"img\" aria-label=\"{label}\" viewBox=\"0 0 {size} {size}\" \
          xmlns=\"http://www.w3.org/2000/svg\" shape-rendering=\"crispEdges\"><rect width=\"{size}\" height=\"{size}\" fill=\"#fff\"/><path d=\"{path}\"/></svg>"
     ))
 }
@@ -128,13 +149,14 @@ pub(super) async fn register(
     text: Path<String>,
     filled: Form<RegistrationForm>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting() };
-    let (token, invitation) = match find(&system, &text).await {
+    let Some(system) = shared.system() else { return starting(&request) };
+    let language = Language::of(&request);
+    let (token, invitation) = match find(language, &system, &text).await {
         Ok(found) => found,
         Err(response) => return response,
     };
     let refuse = |problem: &str| {
-        let mut response = show(&system, &token, &invitation, Some(problem));
+        let mut response = show(language, &system, &token, &invitation, Some(problem));
         *response.status_mut() = StatusCode::BAD_REQUEST;
         response
     };
@@ -147,30 +169,36 @@ pub(super) async fn register(
     let account = match account {
         Ok(account) if system.options().is_reserved(&account) => return refuse("This user name is taken."),
         Ok(account) => account,
-        Err(error) => return refuse(&format!("This cannot be a user name: {error}.")),
-    };
-    let domain = system.options().domain(token.owner.domain().as_str());
-    let made = match registration::check(&password, domain.map_or(0, |domain| domain.password_chars_min)) {
-        Ok(()) => {
-            let (invitation, password) = (Some(token.clone()), password.clone());
-            let from = request.peer_addr().filter(|_| listener.sockets.rate_limited).map(|peer| peer.ip());
-            system.register(Registrant { account: account.clone(), password, invitation }, from).await
+        Err(_) => {
+            return refuse("This cannot be a user name. Please use letters and digits, without spaces.");
         }
-        Err(error) => Err(error),
     };
-    match made {
+    if let Err(problem) = super::password::check(&system, &account, &password) {
+        return refuse(&problem);
+    }
+
+    let registrant =
+        Registrant { account: account.clone(), password: password.clone(), invitation: Some(token.clone()) };
+    let from = request.peer_addr().filter(|_| listener.sockets.rate_limited).map(|peer| peer.ip());
+    match system.register(registrant, from).await {
         Ok(()) => {
             // Another web site must not log the browser in to an account of its choice.
             let password = listener.allows_origin(request.head()).then_some(password.as_str());
             let has_contact = invitation.contact && token.owner.node().is_some();
-            welcome(&account, password, has_contact.then_some(&token.owner))
+            welcome(language, &account, password, has_contact.then_some(&token.owner))
         }
         Err(error) => refuse(error.text.as_deref().unwrap_or("The account could not be created.")),
     }
 }
 
 /// The page after the registration. With a password, its script logs the new user in to the chat.
-fn welcome(account: &BareJid, password: Option<&str>, contact: Option<&BareJid>) -> HttpResponse {
+fn welcome(
+    language: Language,
+    account: &BareJid,
+    password: Option<&str>,
+    contact: Option<&BareJid>,
+) -> HttpResponse {
+    let lead = language.format("Your address is {address}.", &[("address", &bold(account.as_str()))]);
     let (account, contact) = (escaped(account.as_str()), escaped(contact.map_or("", |jid| jid.as_str())));
     let script = password.map(escaped).map(|password| {
         format!(
@@ -178,11 +206,12 @@ fn welcome(account: &BareJid, password: Option<&str>, contact: Option<&BareJid>)
              data-contact=\"{contact}\"></script>\n"
         )
     });
+    let title = language.text("Welcome");
     let body = format!(
-        "<h1>Welcome</h1>\n<p class=\"lead\">Your address is <b>{account}</b>.</p>\n\
-         <p><a class=\"button\" href=\"/chat\">Chat in this browser</a></p>\n\
-         <p>Or log in with an app: it asks for this address and your password.</p>\n{APPS}{}",
+        "<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n<p><a class=\"button\" href=\"/chat\">{}</a></p>\n<p>{}</p>\n{APPS}{}",
+        language.text("Chat in this browser"),
+        language.text("Or log in with an app: it asks for this address and your password."),
         script.unwrap_or_default()
     );
-    with_scripts(private("Welcome", StatusCode::OK, &body))
+    with_scripts(private(language, &title, StatusCode::OK, &body))
 }

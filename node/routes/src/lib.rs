@@ -13,6 +13,7 @@ mod discovery;
 pub mod forwarding;
 mod health;
 mod invite;
+mod language;
 mod lease;
 mod manual;
 mod page;

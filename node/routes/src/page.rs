@@ -1,17 +1,20 @@
 //! The start page, and the layout and the theme of all pages.
 
 pub(super) use muster_runtime::escape::html as escaped;
+use std::fmt::Display;
 use std::path::Path;
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use actix_web::web::Data;
-use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
+use actix_web::{HttpRequest, HttpResponse, ResponseError, Route, guard, web};
 use muster_dev::network::Network;
 use muster_dev::processes::DEMO_USERS;
 use muster_proto::options::Domain;
 
-use super::invite::{APPS, starting};
+use super::api::ApiError;
+use super::invite::APPS;
+use super::language::Language;
 use super::{demo, static_file};
 use crate::state::Shared;
 use muster_config::Service;
@@ -22,35 +25,59 @@ const LAYOUT: &str = include_str!("page.html");
 pub(super) const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
                                  form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-/// The links for users on the start page.
-const CARDS: &str = "<div class=\"cards\">\n\
-    <a href=\"/chat\"><b>Chat in this browser</b>Log in and write, with nothing to install</a>\n\
-    <a href=\"/account\"><b>Your account</b>Create and revoke passwords for your devices</a>\n</div>\n";
-/// The links for administrators on the start page: service, path and title.
-const ADMIN_LINKS: [(Service, &str, &str); 2] =
-    [(Service::Dashboard, "/admin", "Dashboard"), (Service::Manual, "/manual", "Manual")];
-
 /// A route for GET and HEAD.
 pub(super) fn route() -> Route {
     web::route().guard(guard::Any(guard::Get()).or(guard::Head()))
 }
 
-/// A page with this title and content. Text from clients must be [`escaped`].
+/// An English page with this title and content. Text from clients must be [`escaped`].
 pub(super) fn html(title: &str, body: &str) -> HttpResponse {
+    in_layout("en", title, body)
+}
+
+/// As [`html`], for a page in the language of the browser.
+pub(super) fn translated(language: Language, title: &str, body: &str) -> HttpResponse {
+    language.declare(in_layout(language.tag(), title, body))
+}
+
+fn in_layout(language_tag: &str, title: &str, body: &str) -> HttpResponse {
+    let layout = LAYOUT.replace("{language}", language_tag);
     HttpResponse::Ok()
         .content_type("text/html; charset=utf-8")
         .insert_header(("content-security-policy", POLICY))
-        .body(LAYOUT.replace("{body}", body).replacen("{title}", title, 1))
+        .body(layout.replace("{body}", body).replacen("{title}", title, 1))
 }
 
 /// A page whose content or URL is a secret. Browsers must neither store it nor tell other sites about it.
-pub(super) fn private(title: &str, status: StatusCode, body: &str) -> HttpResponse {
-    let mut response = html(title, body);
+pub(super) fn private(language: Language, title: &str, status: StatusCode, body: &str) -> HttpResponse {
+    let mut response = translated(language, title, body);
     *response.status_mut() = status;
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // With `no-referrer`, the forms of the page would send `Origin: null`.
     response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("strict-origin"));
     response
+}
+
+/// The paragraph with an error, whose text is English.
+pub(super) fn alert(language: Language, error: &(impl Display + ?Sized)) -> String {
+    format!("<p class=\"problem\" role=\"alert\">{}</p>\n", language.error(error))
+}
+
+/// A text in bold type, as HTML.
+pub(super) fn bold(text: &str) -> String {
+    format!("<b>{}</b>", escaped(text))
+}
+
+/// The page that takes the place of one that cannot be shown.
+pub(super) fn unavailable(request: &HttpRequest, error: &ApiError) -> HttpResponse {
+    let language = Language::of(request);
+    let title = language.text("This page is unavailable");
+    private(language, &title, error.status_code(), &format!("<h1>{title}</h1>\n{}", alert(language, error)))
+}
+
+/// The page of a node whose actors have not started.
+pub(super) fn starting(request: &HttpRequest) -> HttpResponse {
+    unavailable(request, &ApiError::unavailable("The server is starting. Please try again in a moment."))
 }
 
 /// Lets a page run the scripts of this listener.
@@ -83,43 +110,63 @@ pub(super) async fn start(
     listener: Data<HttpListener>,
 ) -> HttpResponse {
     let Some(domain) = listener.domain_of(request.head()).or_else(|| shared.options().domains.first()) else {
-        return starting();
+        return starting(&request);
     };
-    let (title, name) = (organisation(&domain), escaped(&domain.name));
-    let mut body = format!(
-        "<h1>{title}</h1>\n<p class=\"lead\">Messages and group chats, on your phone and your computer.</p>\n"
-    );
-    if let Some(text) = domain.unavailability() {
-        body += &format!("<p class=\"problem\">{}</p>\n", escaped(&text));
-    }
+    let (language, title) = (Language::of(&request), organisation(&domain));
+    let lead = language.text("Messages and group chats, on your phone and your computer.");
+    let mut body = format!("<h1>{title}</h1>\n<p class=\"lead\">{lead}</p>\n");
+    body.extend(domain.unavailability().map(|text| alert(language, &text)));
+
     if listener.serves(Service::Chat) {
-        body.extend(demo::directory(&request, &listener, &shared).map(demo_cards));
-        body += CARDS;
+        body.extend(demo::directory(&request, &listener, &shared).map(|it| demo_cards(language, it)));
+        body += &format!(
+            "<div class=\"cards\">\n<a href=\"/chat\"><b>{}</b>{}</a>\n<a href=\"/account\"><b>{}</b>{}</a>\n</div>\n",
+            language.text("Chat in this browser"),
+            language.text("Log in and write, with nothing to install"),
+            language.text("Your account"),
+            language.text("Manage your passwords, and download your data"),
+        );
     }
-    let advice = if domain.registration { "Create one in the app." } else { "Ask your administrator." };
+
+    let example = bold(&format!("{}@{}", language.text("name"), domain.name));
     body += &format!(
-        "<h2>Get an app</h2>\n<p>Install an app, and log in with your address and your password. \
-         Your address looks like <b>name@{name}</b>.</p>\n{APPS}<p>No account yet? {advice}</p>\n"
+        "<h2>{}</h2>\n<p>{}</p>\n{APPS}<p>{}</p>\n",
+        language.text("Get an app"),
+        language.format(
+            "Install an app, and log in with your address and your password. Your address looks like {address}.",
+            &[("address", &example)]
+        ),
+        match domain.registration {
+            true => language.text("No account yet? Create one in the app."),
+            false => language.text("No account yet? Ask your administrator."),
+        },
     );
-    let links = ADMIN_LINKS.into_iter().filter(|(service, ..)| listener.serves(*service));
+
+    let links = [
+        (Service::Dashboard, "/admin", language.text("Dashboard")),
+        (Service::Manual, "/manual", language.text("Manual")),
+    ];
+    let links = links.into_iter().filter(|(service, ..)| listener.serves(*service));
     let links: String = links.map(|(_, path, title)| format!(" <a href=\"{path}\">{title}</a>")).collect();
     if !links.is_empty() {
-        body += &format!("<footer>For administrators:{links}</footer>\n");
+        body += &format!("<footer>{}{links}</footer>\n", language.text("For administrators:"));
     }
-    html(&title, &body)
+    translated(language, &title, &body)
 }
 
 /// A link for each user of the demonstration. A second click reuses the tab, because two tabs must not share one OMEMO device.
-fn demo_cards(cluster_directory: &Path) -> String {
+fn demo_cards(language: Language, cluster_directory: &Path) -> String {
     let layout = Network::of_site(cluster_directory).and_then(|network| network.layout().ok());
     let card = |(number, name): (usize, &str)| {
-        let (origin, place) = match layout.as_ref().and_then(|layout| layout.sites.get(number)) {
-            Some((site, port)) => (format!("http://localhost:{port}"), format!(" at {}", escaped(site))),
-            None => Default::default(),
+        let (origin, text) = match layout.as_ref().and_then(|layout| layout.sites.get(number)) {
+            Some((site, port)) => (
+                format!("http://localhost:{port}"),
+                language.format("Opens in a new tab, logged in at {site}", &[("site", &escaped(site))]),
+            ),
+            None => (String::new(), language.text("Opens in a new tab, logged in")),
         };
-        format!(
-            "<a href=\"{origin}/chat?as={name}\" target=\"{name}\"><b>Chat as {name}</b>Opens in a new tab, logged in{place}</a>\n"
-        )
+        let title = language.format("Chat as {name}", &[("name", name)]);
+        format!("<a href=\"{origin}/chat?as={name}\" target=\"{name}\"><b>{title}</b>{text}</a>\n")
     };
     format!(
         "<div class=\"cards demo\">\n{}</div>\n",

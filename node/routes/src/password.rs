@@ -1,18 +1,19 @@
 //! `/password/TOKEN`: the page of a one-time link, at which a user chooses a password. Viewing the page does not use the link up.
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CACHE_CONTROL, HeaderValue, REFERRER_POLICY};
+use actix_web::http::header::{HeaderValue, REFERRER_POLICY};
 use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::registration;
-use muster_proto::audit;
+use muster_proto::{audit, sasl};
 use serde::{Deserialize, Serialize};
 
 use super::forwarding::{HomePage, calling_site};
-use super::invite::{APPS, starting};
-use super::page::{escaped, html};
+use super::invite::APPS;
+use super::language::Language;
+use super::page::{alert, bold, escaped, private, starting};
 use super::state::Shared;
 use muster_admin::password_links;
 use muster_admin::sessions::SessionToken;
@@ -44,28 +45,32 @@ impl HomePage for View {
     }
 
     fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse {
-        let Some(account) = Self::account(request, system, "") else { return invalid() };
+        let language = Language::of(request);
+        let Some(account) = Self::account(request, system, "") else { return invalid(language) };
         match self {
-            Self::Form => form(system, &account, StatusCode::OK, ""),
-            Self::Refused(problem) => form(system, &account, StatusCode::BAD_REQUEST, &problem),
+            Self::Form => form(language, system, &account, StatusCode::OK, None),
+            Self::Refused(problem) => {
+                form(language, system, &account, StatusCode::BAD_REQUEST, Some(&problem))
+            }
             Self::Unconfirmed => {
                 let problem = "The server could not confirm the change. Please try again. \
                                If this link is then no longer valid, try to log in with the new password.";
-                form(system, &account, StatusCode::SERVICE_UNAVAILABLE, problem)
+                form(language, system, &account, StatusCode::SERVICE_UNAVAILABLE, Some(problem))
             }
             Self::Done => done(request, system, listener, &account),
-            Self::Invalid => invalid(),
-            Self::Unavailable => respond(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "<h1>The link cannot be checked</h1>\n<p>The database is unavailable. Please try again later.</p>\n",
-            ),
+            Self::Invalid => invalid(language),
+            Self::Unavailable => {
+                let title = language.text("The link cannot be checked");
+                let problem = alert(language, "The database is unavailable. Please try again later.");
+                respond(language, StatusCode::SERVICE_UNAVAILABLE, &format!("<h1>{title}</h1>\n{problem}"))
+            }
         }
     }
 }
 
 /// The page with the form.
 pub(super) async fn page(request: HttpRequest, shared: Data<Shared>, text: Path<String>) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting() };
+    let Some(system) = shared.system() else { return starting(&request) };
     find(&system, &text).await.err().unwrap_or(View::Form).respond(&request, &system)
 }
 
@@ -76,13 +81,13 @@ pub(super) async fn set(
     text: Path<String>,
     filled: Form<PasswordForm>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting() };
+    let Some(system) = shared.system() else { return starting(&request) };
     let token = match find(&system, &text).await {
         Ok(token) => token,
         Err(view) => return view.respond(&request, &system),
     };
-    if let Err(error) = registration::check(&filled.password, chars_min(&system, &token.account)) {
-        return View::Refused(error.text.as_deref().unwrap_or_default().into()).respond(&request, &system);
+    if let Err(problem) = check(&system, &token.account, &filled.password) {
+        return View::Refused(problem).respond(&request, &system);
     }
     let (users, from) = (Users::of_node(&system), calling_site(&request));
     // The change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
@@ -108,23 +113,48 @@ async fn find(system: &System, text: &str) -> Result<SessionToken, View> {
     is_valid.map_err(|_| View::Unavailable)?.then_some(token).ok_or(View::Invalid)
 }
 
-fn chars_min(system: &System, account: &BareJid) -> usize {
+/// The number of characters that a new password of this account needs.
+pub(super) fn chars_min(system: &System, account: &BareJid) -> usize {
     system.options().domain(account.domain().as_str()).map_or(0, |domain| domain.password_chars_min)
 }
 
-fn form(system: &System, account: &BareJid, status: StatusCode, problem: &str) -> HttpResponse {
-    let (chars_min, account, problem) =
-        (chars_min(system, account), escaped(account.as_str()), escaped(problem));
+/// Whether an account can have this password. The error is an English text for the user.
+pub(super) fn check(system: &System, account: &BareJid, password: &str) -> Result<(), String> {
+    if sasl::prepare(password).is_err() {
+        return Err("This password is empty, or contains characters that are not allowed.".into());
+    }
+    registration::check(password, chars_min(system, account)).map_err(|error| error.text.unwrap_or_default())
+}
+
+/// The label and the field for a new password.
+pub(super) fn new_password_field(language: Language, chars_min: usize, has_focus: bool) -> String {
+    let focus = if has_focus { " autofocus" } else { "" };
+    format!(
+        "<label for=\"password\">{}</label>\n\
+         <input id=\"password\" name=\"password\" type=\"password\" minlength=\"{chars_min}\" required{focus} autocomplete=\"new-password\">\n",
+        language.format("New password ({count} characters or more)", &[("count", &chars_min.to_string())]),
+    )
+}
+
+fn form(
+    language: Language,
+    system: &System,
+    account: &BareJid,
+    status: StatusCode,
+    problem: Option<&str>,
+) -> HttpResponse {
     let body = format!(
-        "<h1>Choose a password</h1>\n<p class=\"lead\">The new password logs out all devices of this account.</p>\n\
-         <p class=\"problem\" role=\"alert\">{problem}</p>\n<form method=\"post\">\n\
-         <label for=\"address\">Address</label>\n\
-         <input id=\"address\" value=\"{account}\" readonly autocomplete=\"username\">\n\
-         <label for=\"password\">New password ({chars_min} characters or more)</label>\n\
-         <input id=\"password\" name=\"password\" type=\"password\" minlength=\"{chars_min}\" required autofocus \
-         autocomplete=\"new-password\">\n<button>Set the password</button>\n</form>\n"
+        "<h1>{}</h1>\n<p class=\"lead\">{}</p>\n{}<form method=\"post\">\n<label for=\"address\">{}</label>\n\
+         <input id=\"address\" value=\"{}\" readonly autocomplete=\"username\">\n{}<button>{}</button>\n</form>\n",
+        language.text("Choose a password"),
+        language.text("The new password logs out all devices of this account."),
+        problem.map(|problem| alert(language, problem)).unwrap_or_default(),
+        language.text("Address"),
+        escaped(account.as_str()),
+        new_password_field(language, chars_min(system, account), true),
+        language.text("Set the password"),
     );
-    respond(status, &body)
+    respond(language, status, &body)
 }
 
 fn done(request: &HttpRequest, system: &System, listener: &HttpListener, account: &BareJid) -> HttpResponse {
@@ -137,28 +167,34 @@ fn done(request: &HttpRequest, system: &System, listener: &HttpListener, account
     };
     // Administrators should log in at their home.
     let has_link = system.options().has_role(account) && system.options().foreign_home(account).is_none();
-    let link = |origin| format!(" <a class=\"button\" href=\"{origin}/admin\">Open the dashboard</a>");
+    let language = Language::of(request);
+    let label = language.text("Open the dashboard");
+    let link = |origin| format!(" <a class=\"button\" href=\"{origin}/admin\">{label}</a>");
     let dashboard = origin.filter(|_| has_link).map(link).unwrap_or_default();
     let body = format!(
-        "<h1>Your password is set</h1>\n<p class=\"lead\">Log in as <b>{}</b>.</p>\n\
-         <p><a class=\"button\" href=\"/chat\">Chat in this browser</a>{dashboard}</p>\n{APPS}",
-        escaped(account.as_str())
+        "<h1>{}</h1>\n<p class=\"lead\">{}</p>\n<p><a class=\"button\" href=\"/chat\">{}</a>{dashboard}</p>\n{APPS}",
+        language.text("Your password is set"),
+        language.format("Log in as {address}.", &[("address", &bold(account.as_str()))]),
+        language.text("Chat in this browser"),
     );
-    respond(StatusCode::OK, &body)
+    respond(language, StatusCode::OK, &body)
 }
 
-fn invalid() -> HttpResponse {
-    let body = "<h1>This link is not valid</h1>\n<p>It was used or replaced, or it is too old. \
-                Please ask an administrator for a new one.</p>\n\
-                <p>On the server, <code>muster user reset-link ADDRESS</code> creates a new link.</p>\n";
-    respond(StatusCode::NOT_FOUND, body)
+fn invalid(language: Language) -> HttpResponse {
+    let command = "<code>muster user reset-link ADDRESS</code>";
+    let body = format!(
+        "<h1>{}</h1>\n<p>{}</p>\n<p>{}</p>\n",
+        language.text("This link is not valid"),
+        language
+            .text("It was used or replaced, or it is too old. Please ask an administrator for a new one."),
+        language.format("On the server, {command} creates a new link.", &[("command", command)]),
+    );
+    respond(language, StatusCode::NOT_FOUND, &body)
 }
 
-/// A page whose URL is a secret. Browsers must neither store it nor tell other sites about it.
-fn respond(status: StatusCode, body: &str) -> HttpResponse {
-    let mut response = html("Password", body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+/// A page whose URL is a secret, so the browser sends no referrer at all.
+fn respond(language: Language, status: StatusCode, body: &str) -> HttpResponse {
+    let mut response = private(language, &language.text("Password"), status, body);
     response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     response
 }

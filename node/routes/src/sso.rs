@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::account::{self, confidential_peer};
 use super::api::{self, ApiError};
-use super::invite::starting;
-use super::page::{escaped, private};
+use super::language::{Language, as_sentence};
+use super::page::{alert, escaped, private, starting};
 use super::reply::session_of;
 use super::state::Shared;
 use super::{chat_login, forwarding};
@@ -188,7 +188,7 @@ pub(super) async fn begin(
     listener: Data<HttpListener>,
     query: Query<BeginQuery>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting() };
+    let Some(system) = shared.system() else { return starting(&request) };
     let BeginQuery { page, domain } = query.into_inner();
     let domain = domain
         .or_else(|| domains_with_provider(&request, &system, None).into_iter().next())
@@ -200,6 +200,7 @@ pub(super) async fn begin(
         listener.serves(page.path_and_service().1) && confidential_peer(&request, &listener).is_some();
     let Some((verifier, host)) = verifier.zip(listener::host(request.head())).filter(|_| is_served) else {
         return problem(
+            &request,
             StatusCode::NOT_FOUND,
             "This domain or this address has no single sign-on.",
             page.path_and_service().0,
@@ -219,7 +220,7 @@ pub(super) async fn begin(
             let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
             redirect(&url, cookie(&listener, &parameters.state, value, FLOW_SECONDS))
         }
-        Err(error) => failed(&flow.domain, &flow.page_url(&system), &error),
+        Err(error) => failed(&request, &flow.domain, &flow.page_url(&system), &error),
     }
 }
 
@@ -240,13 +241,13 @@ pub(super) async fn callback(
     domain: Path<String>,
     query: Query<CallbackQuery>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return starting() };
+    let Some(system) = shared.system() else { return starting(&request) };
     let flow = Flow::find(&request, &listener, &query.state, &system.options().sasl_secret.current());
     // A code that arrives at the path of one provider must not be sent to another provider.
     let flow = flow.filter(|flow| flow.domain == *domain);
     let Some(flow) = flow.filter(|flow| listener.serves(flow.page.path_and_service().1)) else {
         let text = "This login has expired, or it began in another browser. Please log in again.";
-        return problem(StatusCode::BAD_REQUEST, text, "/");
+        return problem(&request, StatusCode::BAD_REQUEST, text, "/");
     };
     let used = cookie(&listener, &query.state, String::new(), 0);
     // The login has its own task. Otherwise a browser that leaves could stop the creation of its account halfway.
@@ -265,7 +266,7 @@ async fn finish(
     query: &CallbackQuery,
 ) -> Result<HttpResponse, HttpResponse> {
     let url = flow.page_url(system);
-    let refuse = |status, text: &str| problem(status, text, &url);
+    let refuse = |status, text: &str| problem(request, status, text, &url);
     let sources = system.providers().sources(&flow.domain);
     let verifier = sources.iter().find_map(|source| source.token_verifier());
     let (Some(verifier), Some(peer), Some(code)) =
@@ -290,7 +291,7 @@ async fn finish(
         .await;
     attempt.is_failure = matches!(user, Err(BearerError::Invalid(_)));
     drop(attempt);
-    let user = user.map_err(|error| failed(&flow.domain, &url, &error))?;
+    let user = user.map_err(|error| failed(request, &flow.domain, &url, &error))?;
     let origin = forwarding::origin(request);
     let home = other_home(&system.options(), &user.account);
     // The first login of a user creates the account at this site.
@@ -307,9 +308,9 @@ async fn finish(
     let opened = secret.and_then(|secret| match flow.page {
         Page::Admin => Ok(redirect(&url, api::session_cookie(&session_of(&account, &secret)?, listener))),
         Page::Account => Ok(account::open(listener, session_of(&account, &secret)?.to_string())),
-        Page::Chat => Ok(chat_login::open(&account, &secret)),
+        Page::Chat => Ok(chat_login::open(Language::of(request), &account, &secret)),
     });
-    opened.map_err(|error| refuse(error.status_code(), &account::sentence(&error)))
+    opened.map_err(|error| refuse(error.status_code(), &error.to_string()))
 }
 
 /// Begins the session of a user whom the provider has identified, and returns its token or password. It runs at the user's home.
@@ -367,22 +368,26 @@ fn refusal(domain: &str, error: &BearerError) -> ApiError {
         }
         _ => (
             StatusCode::FORBIDDEN,
-            format!("The server has refused the login: {error}. Your administrator can help."),
+            ["The server has refused the login.", &as_sentence(error), "Your administrator can help."]
+                .join(" "),
         ),
     };
     ApiError::new(status, text)
 }
 
-fn failed(domain: &str, back: &str, error: &BearerError) -> HttpResponse {
+fn failed(request: &HttpRequest, domain: &str, back: &str, error: &BearerError) -> HttpResponse {
     let error = refusal(domain, error);
-    problem(error.status_code(), &error.to_string(), back)
+    problem(request, error.status_code(), &error.to_string(), back)
 }
 
-fn problem(status: StatusCode, text: &str, back: &str) -> HttpResponse {
-    let (text, back) = (escaped(text), escaped(back));
+fn problem(request: &HttpRequest, status: StatusCode, text: &str, back: &str) -> HttpResponse {
+    let language = Language::of(request);
+    let title = language.text("You are not logged in");
     let body = format!(
-        "<h1>You are not logged in</h1>\n<p class=\"problem\" role=\"alert\">{text}</p>\n\
-         <p><a class=\"button\" href=\"{back}\">Go back</a></p>\n"
+        "<h1>{title}</h1>\n{}<p><a class=\"button\" href=\"{}\">{}</a></p>\n",
+        alert(language, text),
+        escaped(back),
+        language.text("Go back"),
     );
-    private("Login", status, &body)
+    private(language, &title, status, &body)
 }

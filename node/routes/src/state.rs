@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster_actors::tasks::Tasks;
-use muster_actors::{NodeHasToken, System, TokenLookup};
+use muster_actors::{FairSemaphore, NodeHasToken, System, TokenLookup};
 use muster_proto::options::Options;
 
 use super::api::Access;
@@ -31,6 +31,8 @@ pub struct Shared {
     pub(crate) token_file: std::path::PathBuf,
     /// Authorisation of API requests.
     pub(crate) access: Access,
+    /// The permits for downloads of users' own data.
+    pub(crate) downloads: FairSemaphore,
     /// The state that this node keeps for administrators.
     pub admin: Arc<AdminState>,
     /// The certificates of the domains.
@@ -66,6 +68,7 @@ impl Shared {
             tasks: Tasks::default(),
             token_file: config.admin_token_file(),
             access: Access::new(config),
+            downloads: super::account::export::permits(),
             admin: Arc::new(admin),
             settings: stored_domains.settings.clone(),
             doctor: Doctor::new(certificates.clone(), stored_domains.clone()),

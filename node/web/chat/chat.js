@@ -3,9 +3,11 @@
 import { correct } from "./corrections.js";
 import { ADDRESS, installSocket } from "./socket.js";
 import { ssoLinks, ssoLogin, watchSso } from "./sso.js";
+import { text, useLanguage } from "./texts.js";
 import { markWaitingMessages } from "./waiting.js";
 
 const settings = await (await fetch(`/chat/settings.json${location.search}`)).json();
+useLanguage(settings);
 const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? ssoLogin() ?? {};
 const links = await ssoLinks();
 const title = settings.title || settings.domains[0];
@@ -33,17 +35,17 @@ function invitedLogin() {
 }
 
 /** Shows a line above the conversation. An empty text removes it. */
-function notice(text) {
+function notice(line) {
   const element = document.getElementById("notice");
-  if (text) element.firstChild.textContent = text;
-  element.classList.toggle("shown", Boolean(text));
+  if (line) element.firstChild.textContent = line;
+  element.classList.toggle("shown", Boolean(line));
 }
 
 // The browser does not know the certificate of `muster up`. So this page uses files on this machine without TLS, and other clients with TLS.
 const secureFiles = settings.local_files && `${settings.local_files}/`;
 const plainFiles = secureFiles?.replace("https", "http");
-const inbound = (text) => (secureFiles ? text.replaceAll(secureFiles, plainFiles) : text);
-const outbound = (text) => (secureFiles ? text.replaceAll(plainFiles, secureFiles) : text);
+const inbound = (xml) => (secureFiles ? xml.replaceAll(secureFiles, plainFiles) : xml);
+const outbound = (xml) => (secureFiles ? xml.replaceAll(plainFiles, secureFiles) : xml);
 const browserFetch = fetch;
 window.fetch = (url, options) => browserFetch(typeof url === "string" ? inbound(url) : url, options);
 
@@ -53,11 +55,12 @@ customElements.define("converse-brand-logo", class extends HTMLElement {
   connectedCallback() {
     this.innerHTML = "<h1></h1><p></p>";
     this.firstChild.textContent = title;
-    this.lastChild.textContent = `Use your account at ${settings.domains.join(", ")}.`;
+    this.lastChild.textContent = text("Use your account at {domains}.", { domains: settings.domains.join(", ") });
     this.append(...links);
   }
 });
 
+document.getElementById("first-steps").ariaLabel = text("First steps");
 // Each first step uses an entry in the menus of Converse.js.
 for (const button of document.querySelectorAll("#first-steps button")) {
   button.onclick = () => document.querySelector(`#controlbox .dropdown-item.${button.dataset.entry}`)?.click();
@@ -70,7 +73,8 @@ converse.plugins.add("muster", {
       others: settings.websockets,
       inbound,
       outbound,
-      onInterrupted: (is) => notice(is ? "Reconnecting. Your messages will be sent afterwards." : ""),
+      lossText: text("The connection was lost. This message may not have arrived."),
+      onInterrupted: (is) => notice(is ? text("Reconnecting. Your messages will be sent afterwards.") : ""),
     });
     correct(this._converse, hasOmemo);
     watchSso(this._converse);

@@ -1,5 +1,7 @@
 // Changes to the behaviour of Converse.js 14. `make test-long T=browser` checks them after an upgrade of that library.
 
+import { text } from "./texts.js";
+
 /** The status code of XEP-0045 §10.1.1. */
 const ROOM_CREATED = "201";
 const WASM = `${location.origin}/chat/curve25519_compiled.wasm`;
@@ -70,7 +72,7 @@ function createPersistentRooms(room) {
       this.set("roomconfig", { ...this.get("roomconfig"), persistentroom: true });
       await this.autoConfigureChatRoom().catch((error) => {
         // For example, the user has too many persistent rooms.
-        this.createMessage({ type: "info", message: `This group chat ends when its last occupant leaves. ${textOf(error)}` });
+        this.createMessage({ type: "info", message: `${text("This group chat ends when its last occupant leaves.")} ${textOf(error)}` });
         return this.sendConfiguration();
       });
       await this.refreshDiscoInfo();

@@ -44,6 +44,7 @@ function backOff() {
 
 /**
  * Makes Converse.js use this socket. `others` are the WebSockets of other nodes. `inbound` and `outbound` rewrite the text of stanzas.
+ * `lossText` is the error that the user sees at a message whose session was lost.
  * `onInterrupted` gets true when the connection is lost, and false when the interruption ends.
  */
 export function installSocket(api, { others, ...hooks }) {
@@ -242,7 +243,7 @@ class ResumingSocket {
         <message xmlns="jabber:client" type="error" id="${message.id}" from="${message.getAttribute("to")}" to="${this.#connection.jid}">
           <error type="wait">
             <recipient-unavailable xmlns="${STANZA_ERRORS}"/>
-            <text xmlns="${STANZA_ERRORS}">The connection was lost. This message may not have arrived.</text>
+            <text xmlns="${STANZA_ERRORS}">${this.#hooks.lossText}</text>
           </error>
         </message>`;
       this.onmessage?.({ data: error.toString() });

@@ -1,5 +1,7 @@
 // Single sign-on. After it the server gives this tab a device password, which the tab keeps until the user logs out.
 
+import { text } from "./texts.js";
+
 const KEY = "muster-sso";
 
 /** The credentials of this tab, if it has logged in by single sign-on. */
@@ -11,7 +13,7 @@ export async function ssoLinks() {
   const link = (domain) => Object.assign(document.createElement("a"), {
     className: "btn btn-primary sso",
     href: `/sso/login?${new URLSearchParams({ page: "chat", domain })}`,
-    textContent: `Single sign-on for ${domain}`,
+    textContent: text("Single sign-on for {domain}", { domain }),
   });
   return response.ok ? (await response.json()).map(link) : [];
 }

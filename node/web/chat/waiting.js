@@ -2,6 +2,8 @@
 //
 // A ping follows the messages to their recipient. While the link is down, the server refuses the ping and names the site.
 
+import { text } from "./texts.js";
+
 const CHECK_MS = 3_000;
 const PING_MS_MAX = 10_000;
 
@@ -34,7 +36,8 @@ export function markWaitingMessages({ api, state }, hosts) {
   const { renderMessageText } = view;
   view.renderMessageText = function () {
     const site = isOpen(this.model) && this.model.get("awaited_site");
-    const mark = html`<div class="waiting" role="status">Waiting for the site ${site}. It will be delivered when the connection returns.</div>`;
+    const status = text("Waiting for the site {site}. It will be delivered when the connection returns.", { site });
+    const mark = html`<div class="waiting" role="status">${status}</div>`;
     return html`${renderMessageText.call(this)}${site ? mark : ""}`;
   };
 }

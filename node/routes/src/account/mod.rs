@@ -1,7 +1,8 @@
-//! `/account`: the page on which a user creates, lists and revokes device passwords.
+//! `/account`: the page on which a user manages the main password and device passwords, and downloads their data.
 //!
 //! Its sessions are stored like those of the dashboard, but do not open it. Only the main password and single sign-on begin one.
 
+pub(crate) mod export;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -19,15 +20,21 @@ use muster_proto::accounts::{AccountError, device_passwords};
 use muster_proto::audit;
 use muster_proto::sasl::Credentials;
 use muster_proto::sasl::device_passwords::{NAME_CHARS_MAX, has_form};
+use muster_proto::store::StoreError;
 use serde::{Deserialize, Serialize};
 
-use self::view::{Device, Notice};
+use self::view::{Device, Notice, Overview};
 use super::api::{self, ApiError};
 use super::forwarding::{HomePage, at_home, calling_site};
+use super::language::Language;
+use super::page::{starting, unavailable};
+use super::password;
 use super::reply::session_of;
 use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
 use super::state::Shared;
+use muster_admin::own_account;
 use muster_admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
+use muster_admin::users::Users;
 use muster_http::listener::{self, HttpListener};
 
 /// The path of the page.
@@ -44,7 +51,9 @@ pub(super) fn routes(app: &mut ServiceConfig) {
 #[derive(Serialize, Deserialize)]
 enum View {
     Login(Notice),
-    Devices(Vec<Device>, Notice),
+    Account(Overview, Notice),
+    /// The user may download their data now.
+    Export,
     /// The token of the new session.
     LoggedIn(String),
     LoggedOut,
@@ -72,22 +81,34 @@ impl HomePage for View {
         let has_session = Self::cookie(request, account).is_some();
         match self {
             Self::Login(_) => true,
-            Self::Devices(..) => has_session,
+            Self::Account(..) => has_session,
             Self::LoggedIn(token) => is_own_form && session_of(account, token).is_ok(),
-            Self::LoggedOut => is_own_form && has_session,
+            Self::LoggedOut | Self::Export => is_own_form && has_session,
         }
     }
 
     fn render(self, request: &HttpRequest, system: &System, listener: &HttpListener) -> HttpResponse {
+        let language = Language::of(request);
         let login = |notice| {
             let domain =
                 Query::<DomainQuery>::from_query(request.query_string()).ok().and_then(|it| it.0.domain);
-            view::login(&sso::domains_with_provider(request, system, domain.as_deref()), &notice)
+            view::login(language, &sso::domains_with_provider(request, system, domain.as_deref()), &notice)
         };
         match (self, token(request, listener)) {
             (Self::Login(notice), _) => login(notice),
             (Self::LoggedIn(token), _) => open(listener, token),
-            (Self::Devices(devices, notice), Some(token)) => view::devices(&token, &devices, &notice),
+            (Self::Account(overview, notice), Some(token)) => view::account(
+                language,
+                &token,
+                &overview,
+                password::chars_min(system, &token.account),
+                &notice,
+            ),
+            (Self::Export, Some(token)) => {
+                let Some(shared) = request.app_data::<Data<Shared>>() else { return starting(request) };
+                let download = export::download(shared.clone(), system.clone(), token);
+                download.unwrap_or_else(|error| unavailable(request, &error))
+            }
             (Self::LoggedOut, Some(token)) => {
                 let url = sso::page_url(system, PATH, token.account.domain().as_str());
                 redirect(&url, host_cookie(listener, COOKIE, String::new(), 0))
@@ -123,6 +144,8 @@ enum Action {
     Login { jid: String, password: String },
     Create { csrf: String, name: String },
     Revoke { csrf: String, id: String },
+    Password { csrf: String, current: String, password: String },
+    Export { csrf: String },
     Logout { csrf: String },
 }
 
@@ -147,11 +170,18 @@ fn attempt<'a>(request: &'a HttpRequest, account: &'a BareJid, address: IpAddr) 
     LoginAttempt { account, address, transport: "account page", mechanism: "password", client }
 }
 
-/// The text of an error as a sentence.
-pub(super) fn sentence(error: &ApiError) -> String {
-    let text = error.to_string();
-    let mut chars = text.trim_end_matches('.').chars();
-    chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
+/// The credentials of the account, if this session of the account page is valid.
+async fn credentials_of_session(
+    shared: &Shared,
+    system: &System,
+    token: &SessionToken,
+) -> Result<Option<Credentials>, ApiError> {
+    // The account is read first. So a password that changes after the check of the session also stops the change.
+    let found = system.providers().exists(&token.account).await.map_err(store_failed)?;
+    let validity =
+        shared.admin.sessions.check(system.providers(), token, now()).await.map_err(store_failed)?;
+    let is_active = system.options().unavailability(token.account.domain().as_str()).is_none();
+    Ok(found.filter(|_| validity != Validity::Ended && is_active))
 }
 
 /// Begins the session of an authenticated user, and returns its token.
@@ -162,7 +192,7 @@ pub(super) async fn begin_session(
 ) -> Result<String, ApiError> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let token = SessionToken::new(attempt.account.clone()).for_account_page();
-    shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await?;
+    shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await.map_err(store_failed)?;
     system.record_login(attempt, LoginResult::Succeeded);
     Ok(token.to_string())
 }
@@ -178,7 +208,7 @@ async fn page(
     listener: Data<HttpListener>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return super::invite::starting() };
+    let Some(system) = shared.system() else { return starting(&request) };
     let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
     visit.show(Notice::None).await.respond(&visit.request, &visit.system)
 }
@@ -189,13 +219,13 @@ async fn submit(
     query: Query<DomainQuery>,
     form: Form<Action>,
 ) -> HttpResponse {
-    let Some(system) = shared.system() else { return super::invite::starting() };
+    let Some(system) = shared.system() else { return starting(&request) };
     let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
         let view = match visit.perform(form.into_inner()).await {
             Ok(view) => view,
-            Err(error) => visit.show(Notice::Problem(error.status_code().as_u16(), sentence(&error))).await,
+            Err(error) => visit.show(problem(&error)).await,
         };
         view.respond(&visit.request, &visit.system)
     });
@@ -206,17 +236,15 @@ impl Visit {
     /// The session of this browser with its account.
     async fn session(&self) -> Result<Option<(SessionToken, Credentials)>, ApiError> {
         let Some(token) = token(&self.request, &self.listener) else { return Ok(None) };
-        // The account is read first. So a password that changes after the check of the session also stops the change.
-        let found = self.system.providers().exists(&token.account).await?;
-        let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
-        let is_valid = validity != Validity::Ended
-            && self.system.options().unavailability(token.account.domain().as_str()).is_none();
-        Ok(found.filter(|_| is_valid).map(|found| (token, found)))
+        let found = credentials_of_session(&self.shared, &self.system, &token).await?;
+        Ok(found.map(|found| (token, found)))
     }
 
     async fn show(&self, notice: Notice) -> View {
         match self.session().await {
-            Ok(Some((_, found))) => {
+            Ok(Some((token, found))) => {
+                let has_local_password =
+                    own_account::has_local_password(&self.system.options(), &token.account, &found);
                 let valid = found.devices.into_iter().filter(|device| device.is_valid(now()));
                 let devices = valid.map(|it| Device {
                     id: it.id,
@@ -224,13 +252,10 @@ impl Visit {
                     created: it.created,
                     expires: it.expires,
                 });
-                View::Devices(devices.collect(), notice)
+                View::Account(Overview { devices: devices.collect(), has_local_password }, notice)
             }
             Ok(None) => View::Login(notice),
-            Err(_) => {
-                let text = "The database is unavailable. Please try again later.";
-                View::Login(Notice::Problem(StatusCode::SERVICE_UNAVAILABLE.as_u16(), text.into()))
-            }
+            Err(error) => View::Login(problem(&error)),
         }
     }
 
@@ -244,12 +269,7 @@ impl Visit {
             Action::Login { jid, password } => self.log_in(jid.trim(), &password).await,
             Action::Create { csrf, name } => {
                 let (token, found) = self.authorize(&csrf).await?;
-                let options = &*self.system.options();
-                if let Some(branch) = calling_site(&self.request).filter(|site| !options.trusts(*site))
-                    && options.has_role(&token.account)
-                {
-                    return Err(ApiError::new(StatusCode::FORBIDDEN, options.site_refusal(branch)));
-                }
+                self.require_trusted_site(&token.account)?;
                 let name = check_name(name.trim(), &found)?;
                 let password = host.create_device_password(&token.account, &found, name.clone(), None).await;
                 self.audit(&token.account, "creation of a device password", password.is_ok());
@@ -259,37 +279,96 @@ impl Visit {
                 let (token, found) = self.authorize(&csrf).await?;
                 let device = found.devices.into_iter().find(|device| device.id == id);
                 let device =
-                    device.ok_or_else(|| ApiError::not_found("this device password was revoked already"))?;
+                    device.ok_or_else(|| ApiError::not_found("This device password was revoked already."))?;
                 let outcome = device_passwords::revoke(&host, &token.account, &id).await;
                 self.audit(&token.account, "revocation of a device password", outcome.is_ok());
                 outcome?;
                 Ok(self.show(Notice::Revoked(device.name)).await)
             }
+            Action::Password { csrf, current, password } => {
+                let (token, found) = self.authorize(&csrf).await?;
+                self.change_password(&token.account, &found, &current, &password).await
+            }
+            Action::Export { csrf } => {
+                let (token, _) = self.authorize(&csrf).await?;
+                if !own_account::count_export(&host, &token.account).await.map_err(store_failed)? {
+                    let text = "You have downloaded your data too often. Please try again in four hours.";
+                    return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, text));
+                }
+                self.audit(&token.account, "export of its data", true);
+                Ok(View::Export)
+            }
             Action::Logout { csrf } => {
                 let (token, _) = self.authorize(&csrf).await?;
-                sessions.end(&*self.system.storage(), &token).await?;
+                sessions.end(&*self.system.storage(), &token).await.map_err(store_failed)?;
                 Ok(View::LoggedOut)
             }
         }
     }
 
     async fn authorize(&self, csrf: &str) -> Result<(SessionToken, Credentials), ApiError> {
-        let ended = || ApiError::new(StatusCode::UNAUTHORIZED, "your session has ended; please log in again");
-        let (token, found) = self.session().await?.ok_or_else(ended)?;
+        let (token, found) = self.session().await?.ok_or_else(session_ended)?;
         is_same_secret(&token.csrf(), csrf).then_some((token, found)).ok_or_else(foreign_request)
     }
 
-    async fn log_in(&self, name: &str, password: &str) -> Result<View, ApiError> {
-        let peer = confidential_peer(&self.request, &self.listener);
-        let peer = peer.ok_or_else(|| {
-            ApiError::new(StatusCode::FORBIDDEN, "this page accepts passwords only over TLS")
+    /// Refuses a branch that would get a new password of an account with a role.
+    fn require_trusted_site(&self, account: &BareJid) -> Result<(), ApiError> {
+        let options = self.system.options();
+        match calling_site(&self.request).filter(|site| !options.trusts(*site) && options.has_role(account)) {
+            Some(branch) => Err(ApiError::new(StatusCode::FORBIDDEN, options.site_refusal(branch))),
+            None => Ok(()),
+        }
+    }
+
+    /// The address of the client, if it may send passwords.
+    fn confidential_peer(&self) -> Result<IpAddr, ApiError> {
+        let refusal = || ApiError::new(StatusCode::FORBIDDEN, "This page accepts passwords only over TLS.");
+        confidential_peer(&self.request, &self.listener).ok_or_else(refusal)
+    }
+
+    /// Sets a new main password, which also ends this session. `found` are the credentials of the session.
+    async fn change_password(
+        &self,
+        account: &BareJid,
+        found: &Credentials,
+        current: &str,
+        new: &str,
+    ) -> Result<View, ApiError> {
+        let (peer, options) = (self.confidential_peer()?, self.system.options());
+        self.require_trusted_site(account)?;
+        if !own_account::has_local_password(&options, account, found) {
+            return Err(AccountError::ReadOnly.into());
+        }
+        if options.roles.totp_required && options.has_role(account) {
+            let text = "This change needs a one-time code. Please use the dashboard.";
+            return Err(ApiError::new(StatusCode::FORBIDDEN, text));
+        }
+        password::check(&self.system, account, new).map_err(ApiError::bad_request)?;
+
+        // A wrong password counts as a failed login, so a stolen session cannot test passwords faster.
+        let attempt = attempt(&self.request, account, peer);
+        let checked = api::authenticate(&self.system, &attempt, current, calling_site(&self.request)).await;
+        checked.map_err(|error| match error.status_code() {
+            StatusCode::UNAUTHORIZED => {
+                ApiError::new(StatusCode::FORBIDDEN, "The current password is wrong.")
+            }
+            _ => error,
         })?;
+
+        let outcome = own_account::change_password(&Users::of_node(&self.system), account, found, new).await;
+        self.audit(account, "change of the password", outcome.is_ok());
+        outcome?;
+        Ok(View::Login(Notice::PasswordChanged))
+    }
+
+    async fn log_in(&self, name: &str, password: &str) -> Result<View, ApiError> {
+        let peer = self.confidential_peer()?;
         if has_form(password) {
-            let text = "a device password cannot open this page; use your main password or single sign-on";
+            let text = "A device password cannot open this page. Use your main password or single sign-on.";
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
         }
         let account = named_account(&self.request, &self.system, self.domain.as_deref(), name);
-        let account = account.ok_or_else(|| ApiError::bad_request("this is not a chat address"))?;
+        let account = account.ok_or_else(|| ApiError::bad_request("This is not a chat address."))?;
         let attempt = attempt(&self.request, &account, peer);
         let found = api::authenticate(&self.system, &attempt, password, calling_site(&self.request)).await?;
         begin_session(&self.shared, &attempt, &found).await.map(View::LoggedIn)
@@ -306,18 +385,31 @@ impl Visit {
 fn check_name(name: &str, found: &Credentials) -> Result<String, ApiError> {
     if name.is_empty() || name.chars().count() > NAME_CHARS_MAX || name.contains(char::is_control) {
         return Err(ApiError::bad_request(format!(
-            "please give the device a name of 1 to {NAME_CHARS_MAX} characters"
+            "Please give the device a name of 1 to {NAME_CHARS_MAX} characters."
         )));
     }
     if found.devices.iter().any(|device| device.name == name && device.expires.is_none()) {
-        let text = "a device of this name has a password already; revoke it, or choose another name";
+        let text = "A device of this name has a password already. Revoke it, or choose another name.";
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     Ok(name.to_owned())
 }
 
 fn foreign_request() -> ApiError {
-    ApiError::new(StatusCode::FORBIDDEN, "the form did not come from this page; please try again")
+    ApiError::new(StatusCode::FORBIDDEN, "The form did not come from this page. Please try again.")
+}
+
+fn session_ended() -> ApiError {
+    ApiError::new(StatusCode::UNAUTHORIZED, "Your session has ended. Please log in again.")
+}
+
+/// The error of the store can name internal hosts, so the user does not get it.
+fn store_failed(_: StoreError) -> ApiError {
+    ApiError::unavailable("The database is unavailable. Please try again later.")
+}
+
+fn problem(error: &ApiError) -> Notice {
+    Notice::Problem(error.status_code().as_u16(), error.to_string())
 }
 
 impl From<AccountError> for ApiError {
@@ -325,6 +417,10 @@ impl From<AccountError> for ApiError {
         let status = match error {
             AccountError::TooManyDevices(_) => StatusCode::CONFLICT,
             AccountError::Unknown => StatusCode::UNAUTHORIZED,
+            AccountError::ReadOnly => StatusCode::CONFLICT,
+            AccountError::Store(_) => {
+                return Self::unavailable("This change may or may not be saved. Please try again later.");
+            }
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())

@@ -5,7 +5,6 @@ use actix_web::test::TestRequest;
 
 use super::*;
 use crate::forwarding::page_call;
-use crate::password;
 
 fn sessions() -> [SessionToken; 2] {
     ["romeo@montague.lit", "prince@montague.lit"].map(|it| SessionToken::new(BareJid::new(it).unwrap()))
@@ -46,7 +45,8 @@ fn a_home_cannot_replace_or_use_the_session_of_another_account() {
         View::LoggedIn(prince.to_string()),
         with_attribute,
         View::LoggedOut,
-        View::Devices(vec![], Notice::None),
+        View::Export,
+        View::Account(Overview::default(), Notice::None),
     ] {
         assert!(!is_allowed(view, "http://montague.lit"));
     }
@@ -55,11 +55,17 @@ fn a_home_cannot_replace_or_use_the_session_of_another_account() {
 #[test]
 fn the_texts_of_a_home_are_escaped() {
     let text = || "<hostile>".to_owned();
-    let devices = [Device { id: text(), name: text(), created: now(), expires: None }];
-    let created = Notice::Created { name: text(), password: text() };
-    for notice in [created, Notice::Problem(307, text()), Notice::Revoked(text())] {
-        let page = view::devices(&sessions()[0], &devices, &notice);
-        assert!(!page.status().is_redirection());
-        assert!(!String::from_utf8_lossy(&page.into_body().try_into_bytes().unwrap()).contains(&text()));
+    let devices = vec![Device { id: text(), name: text(), created: now(), expires: None }];
+    let overview = Overview { devices, has_local_password: true };
+    for tag in ["en", "de"] {
+        let language =
+            Language::of(&TestRequest::get().insert_header(("accept-language", tag)).to_http_request());
+        let created = Notice::Created { name: text(), password: text() };
+        let in_known_error = Notice::Problem(400, format!("This invitation is for {}.", text()));
+        for notice in [created, Notice::Problem(307, text()), in_known_error, Notice::Revoked(text())] {
+            let page = view::account(language, &sessions()[0], &overview, 8, &notice);
+            assert!(!page.status().is_redirection());
+            assert!(!String::from_utf8_lossy(&page.into_body().try_into_bytes().unwrap()).contains(&text()));
+        }
     }
 }

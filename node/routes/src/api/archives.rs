@@ -345,7 +345,8 @@ pub(super) async fn export(
 ) -> ApiResult<ExportPage> {
     let (system, users) = users(&shared)?;
     let account = users.existing(&jid).await?;
-    let (records, next) = archives(&system).export_page(account.as_str(), cursor.after.as_deref()).await?;
+    let (records, next) =
+        archives(&system).export_page(account.as_str(), cursor.after.as_deref(), None).await?;
     let records = serde_json::from_value(records.into()).map_err(|error| malformed(&error))?;
     Ok(Json(ExportPage { records, next }))
 }
@@ -365,7 +366,7 @@ async fn erase(shared: &Shared, address: &BareJid) -> ApiResult {
     Ok(Json(Done {}))
 }
 
-fn archives(system: &System) -> Archives {
+pub(crate) fn archives(system: &System) -> Archives {
     let (providers, domains) = (system.providers().clone(), system.options().domains.clone());
     Archives { storage: system.storage(), providers, domains }
 }

@@ -60,6 +60,7 @@ use utoipa::ToSchema;
 use crate::lease::with_lease;
 use crate::state::Shared;
 pub(crate) use access::Access;
+pub(super) use archives::archives as archives_of;
 pub(super) use error::ApiError;
 pub use error::Refusal;
 pub use muster_http::API_PATH as PATH;

@@ -50,7 +50,8 @@ pub(super) async fn require(
                 "otpauth://totp/Muster:{}?secret={secret}&issuer=Muster",
                 uri::encode(account.as_str())
             );
-            let challenge = TotpChallenge { secret: Some(secret), qr: qr_code(&link, "this secret") };
+            let challenge =
+                TotpChallenge { secret: Some(secret), qr: qr_code(&link, "QR code of this secret") };
             return ask("add this secret to an authenticator app, and enter its code", challenge);
         }
         Outcome::Wrong => (StatusCode::UNAUTHORIZED, "the code is wrong, or was used before"),

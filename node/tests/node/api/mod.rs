@@ -1,5 +1,6 @@
 //! The HTTP API of a node: every answer is as `openapi.json` describes, and only authorised requests get one.
 
+mod account_page;
 mod content;
 mod dashboard;
 mod diagnostics;

@@ -226,6 +226,13 @@ fn the_example_service_admits_customers_until_they_cancel() {
 
     let (cookie, csrf) = server.open_account_page("juliet", "a & b = c");
     let page = server.submit(&cookie, &[("action", "create"), ("csrf", &csrf), ("name", "phone")]).1;
+    let change =
+        [("action", "password"), ("csrf", &csrf), ("current", "a & b = c"), ("password", "her own choice")];
+    let (status, refusal) = server.submit(&cookie, &change);
+    assert!(
+        status == 409 && !refusal.contains("name=\"current\""),
+        "the service has the password: {refusal}"
+    );
     server.scene.file("secret", "a secret that the service refuses");
     server.plain("juliet", "a & b = c", "", "temporary-auth-failure");
     drop(service);

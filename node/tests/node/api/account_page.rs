@@ -1,0 +1,247 @@
+//! The pages for users: their language, and the change of the password and the export on the account page.
+
+use muster_admin::own_account;
+use muster_admin::users::Users;
+use muster_proto::accounts::{AccountEnvironment, AccountError};
+use ureq::Body;
+use ureq::http::Response;
+
+use super::roles::PASSWORD;
+use super::*;
+
+const JULIET: &str = "juliet@capulet.lit";
+const NEW_PASSWORD: &str = "a rose by any other name";
+
+/// A browser with the account page.
+struct Browser<'a> {
+    api: &'a Api,
+    language: &'static str,
+    cookie: String,
+    csrf: String,
+}
+
+impl<'a> Browser<'a> {
+    fn new(api: &'a Api, language: &'static str) -> Self {
+        Self { api, language, cookie: String::new(), csrf: String::new() }
+    }
+
+    fn logged_in(api: &'a Api, jid: &str, password: &str) -> Self {
+        let mut browser = Self::new(api, "en");
+        let response = browser.post("/account", &[("action", "login"), ("jid", jid), ("password", password)]);
+        browser.cookie = header(&response, "set-cookie").split(';').next().unwrap().to_owned();
+        let page = text(browser.get("/account"));
+        browser.csrf =
+            page.split_once("name=\"csrf\" value=\"").unwrap().1.split('"').next().unwrap().to_owned();
+        browser
+    }
+
+    fn get(&self, path: &str) -> Response<Body> {
+        let request = self.api.agent.get(format!("http://{}{path}", self.api.address));
+        request.header("accept-language", self.language).header("cookie", &self.cookie).call().unwrap()
+    }
+
+    fn post(&self, path: &str, fields: &[(&str, &str)]) -> Response<Body> {
+        let request = self.api.agent.post(format!("http://{}{path}", self.api.address));
+        let request = request.header("accept-language", self.language).header("cookie", &self.cookie);
+        request.send_form(fields.to_vec()).unwrap()
+    }
+
+    fn change_password(&self, current: &str, new: &str) -> Response<Body> {
+        self.post(
+            "/account",
+            &[("action", "password"), ("csrf", &self.csrf), ("current", current), ("password", new)],
+        )
+    }
+
+    fn export(&self) -> Response<Body> {
+        self.post("/account", &[("action", "export"), ("csrf", &self.csrf)])
+    }
+
+    fn is_logged_in(&self) -> bool {
+        text(self.get("/account")).contains("name=\"csrf\"")
+    }
+}
+
+fn header<'a>(response: &'a Response<Body>, name: &str) -> &'a str {
+    response.headers().get(name).map_or("", |value| value.to_str().unwrap())
+}
+
+fn text(mut response: Response<Body>) -> String {
+    response.body_mut().read_to_string().unwrap()
+}
+
+#[track_caller]
+fn expect(response: Response<Body>, status: u16, part: &str) {
+    let (found, page) = (response.status().as_u16(), text(response));
+    assert!(found == status && page.contains(part), "{found} {}", page.split("<main>").last().unwrap());
+}
+
+#[test]
+fn the_pages_have_the_language_that_the_browser_prefers() {
+    let api = Api::new();
+    for (accepted, expected) in [
+        ("", "en"),
+        ("DE", "de"),
+        ("fr-CH, en;q=0.9", "fr"),
+        ("en-GB, de", "en"),
+        ("de;q=0.5, es-419;q=0.8", "es"),
+        ("it, fr;q=0.1", "fr"),
+        ("it", "en"),
+        ("de;q=0", "en"),
+        ("de-AT, de;q=0, fr;q=0.1", "fr"),
+        ("*", "en"),
+        ("*, en;q=0", "de"),
+        ("<script>;q=x, , es", "es"),
+    ] {
+        let response = Browser::new(&api, accepted).get("/");
+        assert_eq!(header(&response, "content-language"), expected, "{accepted}");
+        expect(response, 200, &format!("<html lang=\"{expected}\">"));
+    }
+
+    for (language, path, status, part) in [
+        ("de", "/", 200, "Ihre Adresse hat die Form <b>name@capulet.lit</b>."),
+        ("fr", "/account", 200, "<button>Se connecter</button>"),
+        ("es", "/invite/unknown", 404, "Esta invitación no es válida"),
+        ("de", "/password/unknown", 404, "Dieser Link ist ungültig"),
+        ("de", "/sso/callback/capulet.lit", 400, "begonnen. Bitte melden Sie sich erneut an."),
+        ("es", "/chat/settings.json", 200, "\"Find a group\":\"Buscar un grupo\""),
+    ] {
+        let response = Browser::new(&api, language).get(path);
+        assert_eq!(header(&response, "vary"), "accept-language", "{path}");
+        expect(response, status, part);
+    }
+}
+
+#[test]
+fn errors_of_other_crates_are_translated_with_their_values() {
+    let api = Api::new();
+    api.add(JULIET);
+    let browser = Browser::new(&api, "de");
+    let login = [("action", "login"), ("jid", JULIET), ("password", "wrong")];
+    expect(browser.post("/account", &login), 401, ">Das Konto oder das Passwort ist falsch.<");
+
+    let invitation = api.does("POST", "/invitations", "/invitations", json!({ "days": 1 }));
+    let path = format!("/invite/{}", invitation["uri"].as_str().unwrap().rsplit('=').next().unwrap());
+    let register = |name, password| browser.post(&path, &[("username", name), ("password", password)]);
+    expect(register("peter", "short"), 400, ">Ein Passwort muss mindestens 8 Zeichen haben.<");
+    expect(register("juliet", PASSWORD), 400, ">Dieser Benutzername ist vergeben.<");
+    expect(register("peter", PASSWORD), 200, "Ihre Adresse lautet <b>peter@capulet.lit</b>.");
+}
+
+#[test]
+fn a_new_password_needs_the_current_one_and_ends_all_access() {
+    let api = Api::new();
+    api.add(JULIET);
+    let [browser, other] = [(); 2].map(|()| Browser::logged_in(&api, JULIET, PASSWORD));
+    let create = [("action", "create"), ("csrf", &browser.csrf), ("name", "phone")];
+    expect(browser.post("/account", &create), 200, "The password for phone");
+
+    let forged =
+        Browser { csrf: other.csrf.clone(), cookie: browser.cookie.clone(), ..Browser::new(&api, "en") };
+    expect(forged.change_password(PASSWORD, NEW_PASSWORD), 403, "did not come from this page");
+    expect(browser.change_password("wrong", NEW_PASSWORD), 403, "The current password is wrong.");
+    expect(browser.change_password(PASSWORD, "short"), 400, "needs 8 characters");
+    assert!(other.is_logged_in());
+
+    expect(browser.change_password(PASSWORD, NEW_PASSWORD), 200, "Your password is changed");
+    assert!(!browser.is_logged_in() && !other.is_logged_in());
+    let old = [("action", "login"), ("jid", JULIET), ("password", PASSWORD)];
+    expect(browser.post("/account", &old), 401, "password is wrong");
+    expect(
+        Browser::logged_in(&api, JULIET, NEW_PASSWORD).get("/account"),
+        200,
+        "You have no device passwords.",
+    );
+}
+
+#[test]
+fn a_user_cannot_overwrite_a_reset_that_came_after_the_check_of_the_password() {
+    let api = Api::new();
+    api.add(JULIET);
+    let users = Users::of_node(&api.running.as_ref().unwrap().system().unwrap());
+    actix_rt::System::new().block_on(async {
+        let juliet = users.existing(JULIET).await.unwrap();
+        let seen = users.host.exists(&juliet).await.unwrap().unwrap();
+        users.set_password(JULIET, NEW_PASSWORD).await.unwrap();
+        let outcome = own_account::change_password(&users, &juliet, &seen, "the choice of a thief").await;
+        assert_eq!(outcome, Err(AccountError::Busy));
+    });
+    assert!(Browser::logged_in(&api, JULIET, NEW_PASSWORD).is_logged_in());
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn wrong_current_passwords_count_as_failed_logins() {
+    let api = Api::new();
+    api.add(JULIET);
+    let browser = Browser::logged_in(&api, JULIET, PASSWORD);
+    let mut guesses =
+        (0..200).map(|number| browser.change_password(&format!("guess {number}"), NEW_PASSWORD));
+    expect(guesses.find(|response| response.status() != 403).unwrap(), 429, "Too many logins have failed");
+}
+
+#[test]
+fn an_administrator_who_needs_a_one_time_code_cannot_change_the_password_here() {
+    let api = Api::with(&format!(
+        "[admin]\nadmins = ['{JULIET}']\ntotp_required = true\n[[domain]]\nname = 'capulet.lit'\n"
+    ));
+    api.add(JULIET);
+    expect(
+        Browser::logged_in(&api, JULIET, PASSWORD).change_password(PASSWORD, NEW_PASSWORD),
+        403,
+        "one-time code",
+    );
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_user_downloads_all_of_their_own_data_a_few_times_a_day() {
+    /// More than one page of an export.
+    const MESSAGES: usize = 120;
+    let mut api = Api::new();
+    ["juliet", "romeo", "tybalt"].into_iter().for_each(|name| api.add(&format!("{name}@capulet.lit")));
+    let token = vec![("authorization", api.token.clone())];
+    let send = |to: &str, body: String| {
+        let message = json!({ "from": "romeo@capulet.lit", "to": to, "body": body });
+        assert_eq!(api.send(&token, &format!("POST /messages {message}")).0, 200);
+    };
+    send("tybalt@capulet.lit", "not for Juliet".into());
+    (0..MESSAGES).for_each(|number| send(JULIET, format!("verse {number} {}", "la ".repeat(400))));
+
+    let browser = Browser::logged_in(&api, JULIET, PASSWORD);
+    expect(Browser::new(&api, "en").export(), 401, "Your session has ended.");
+    let response = browser.export();
+    assert!(header(&response, "content-disposition").starts_with("attachment"));
+    let file = text(response);
+    let records = Vec::from_iter(file.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
+    let archived = Vec::from_iter(records.iter().filter(|record| record["kind"] == "archive"));
+    assert_eq!(archived.len(), MESSAGES);
+    for (number, record) in archived.into_iter().enumerate() {
+        assert!(record["value"].as_str().unwrap().contains(&format!("verse {number} ")));
+    }
+    assert!(!file.contains("not for Juliet") && !file.contains("stored_key"));
+
+    // The store has the count, so another session at another node gets no further export.
+    (1..6).for_each(|_| expect(browser.export(), 200, "verse 0"));
+    api.restart();
+    expect(Browser::logged_in(&api, JULIET, PASSWORD).export(), 429, "too often");
+    expect(Browser::logged_in(&api, "tybalt@capulet.lit", PASSWORD).export(), 200, "not for Juliet");
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_download_fails_visibly_when_its_session_ends() {
+    let api = Api::new();
+    api.add(JULIET);
+    let token = vec![("authorization", api.token.clone())];
+    // The archive has 20 MB, which exceeds the buffers of the connection.
+    let message = json!({ "to": JULIET, "from": JULIET, "body": "a".repeat(50_000) });
+    (0..400).for_each(|_| assert_eq!(api.send(&token, &format!("POST /messages {message}")).0, 200));
+
+    let browser = Browser::logged_in(&api, JULIET, PASSWORD);
+    let download = browser.export();
+    assert_eq!(download.status(), 200);
+    assert_eq!(browser.post("/account", &[("action", "logout"), ("csrf", &browser.csrf)]).status(), 303);
+    let outcome = std::io::copy(&mut download.into_body().into_reader(), &mut std::io::sink());
+    assert!(outcome.is_err(), "{outcome:?}");
+}
