@@ -11,6 +11,7 @@ use foldhash::fast::FixedState;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::SuspensionReason;
 use crate::options::{Domain, HostKind};
 use crate::registries::Registries;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
@@ -95,7 +96,7 @@ impl Domain {
         self.is_stored && self.state != DomainState::Removing
     }
 
-    /// Why the domain serves no user, as a text for users. `None`: the domain is active.
+    /// Why the domain serves no user, as a text that anybody may read. `None`: the domain is active.
     pub fn unavailability(&self) -> Option<String> {
         let name = &self.name;
         match self.state {
@@ -112,6 +113,26 @@ impl Registries {
     /// Why the domain or service of this name serves no user. `None`: it is active, or not hosted here.
     pub fn unavailability(&self, name: &str) -> Option<String> {
         self.domains.has_inactive().then(|| self.domains.find(name)?.0.unavailability())?
+    }
+
+    /// As [`Self::unavailability`], with the administrator's reason. Only authenticated users of the domain get this text.
+    pub fn explanation(&self, name: &str) -> Option<String> {
+        let public_text = self.unavailability(name)?;
+        Some(match self.suspension_reason(name) {
+            Some(reason) => format!("The chat service of {name} is suspended. Reason: {reason}"),
+            None => public_text,
+        })
+    }
+
+    /// The text with which a domain refuses logins without a check of the credentials.
+    /// `None`: the domain is active, or has a reason that only correct credentials reveal.
+    pub fn refusal_before_login(&self, name: &str) -> Option<String> {
+        self.unavailability(name).filter(|_| self.suspension_reason(name).is_none())
+    }
+
+    fn suspension_reason(&self, name: &str) -> Option<SuspensionReason> {
+        let (domain, _) = self.domains.find(name)?;
+        domain.reason.clone().filter(|_| domain.state == DomainState::Suspended)
     }
 
     /// The error for a stanza to an inactive domain, or for a message from one.

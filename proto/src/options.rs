@@ -135,6 +135,8 @@ pub struct Domain {
     pub push: Vec<Arc<crate::push::Provider>>,
     /// Whether it serves its users.
     pub state: DomainState,
+    /// Why an administrator has suspended it. Only its authenticated users learn this.
+    pub reason: Option<crate::accounts::SuspensionReason>,
     /// Whether this node reads its groups, in order to end its suspension.
     pub is_resuming: bool,
     /// Whether it was added at run time. Otherwise it is in the configuration file.

@@ -60,14 +60,14 @@ pub(crate) async fn offload_login<T: Send + 'static>(
     offload_with(async { permit }, work).await.map_err(|error| StoreError::Failed(error.to_string()))
 }
 
-/// Runs the work of a login, unless its domain is suspended meanwhile. A derivation that waits then gives up its turn.
+/// Runs the work of a login, unless its domain stops checking logins meanwhile. A derivation that waits then gives up its turn.
 pub(crate) async fn while_active<T>(
     registries: &Registries,
     domain: &str,
     work: impl Future<Output = T>,
 ) -> Result<T, Refusal> {
     let mut work = std::pin::pin!(work);
-    std::future::poll_fn(|cx| match registries.unavailability(domain) {
+    std::future::poll_fn(|cx| match registries.refusal_before_login(domain) {
         Some(why) => Poll::Ready(Err(Failure::AccountDisabled.because(why))),
         None => work.as_mut().poll(cx).map(Ok),
     })

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::accounts::{AccountError, Outcome, Selection};
+use muster_proto::accounts::{AccountError, Outcome, Selection, SuspensionReason};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::store::{FieldRange, StoreError, Write};
@@ -111,8 +111,18 @@ pub trait Accounts: Send + Sync + 'static {
         Err(AccountError::ReadOnly)
     }
 
-    /// Disables an account, or enables it again.
-    async fn disable(&self, _address: &BareJid, _disabled: bool, _related: &mut Vec<Write>) -> Outcome {
+    /// Disables an account, and keeps its credentials. The reason replaces an earlier one.
+    async fn disable(
+        &self,
+        _address: &BareJid,
+        _reason: Option<&SuspensionReason>,
+        _related: &mut Vec<Write>,
+    ) -> Outcome {
+        Err(AccountError::ReadOnly)
+    }
+
+    /// Enables an account again.
+    async fn enable(&self, _address: &BareJid, _related: &mut Vec<Write>) -> Outcome {
         Err(AccountError::ReadOnly)
     }
 

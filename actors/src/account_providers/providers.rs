@@ -245,7 +245,8 @@ impl AccountProviders {
             Change::Create(new) => provider.create(address, new, &mut related).await?,
             Change::SetPassword(new, old) => provider.set_password(address, new, old, &mut related).await?,
             Change::AddKeys(keys) => provider.add_keys(address, keys).await?,
-            Change::Disable(disabled) => provider.disable(address, disabled, &mut related).await?,
+            Change::Disable(reason) => provider.disable(address, reason, &mut related).await?,
+            Change::Enable => provider.enable(address, &mut related).await?,
             Change::Mirror(..) | Change::SetLogins(..) => {
                 self.stored.apply(address, change, std::mem::take(&mut related)).await?
             }
@@ -303,8 +304,8 @@ fn can_serve_login(found: &Credentials) -> bool {
 
 /// The answer to [`AccountQuery::Exists`]. It has no keys.
 fn state_reply(found: Option<Credentials>) -> Reply {
-    Reply::Document(found.map(|Credentials { disabled, generation, .. }| {
-        let state = Credentials { disabled, generation, ..Credentials::default() };
+    Reply::Document(found.map(|Credentials { disabled, reason, generation, .. }| {
+        let state = Credentials { disabled, reason, generation, ..Credentials::default() };
         serde_json::to_vec(&state).expect("the state of an account is plain data")
     }))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::accounts::{Change, Outcome, Selection, records, stored};
+use muster_proto::accounts::{Change, Outcome, Selection, SuspensionReason, records, stored};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write};
@@ -114,8 +114,17 @@ impl Accounts for StoredAccounts {
         self.apply(address, Change::AddKeys(keys), vec![]).await
     }
 
-    async fn disable(&self, address: &BareJid, disabled: bool, related: &mut Vec<Write>) -> Outcome {
-        self.apply(address, Change::Disable(disabled), take(related)).await
+    async fn disable(
+        &self,
+        address: &BareJid,
+        reason: Option<&SuspensionReason>,
+        related: &mut Vec<Write>,
+    ) -> Outcome {
+        self.apply(address, Change::Disable(reason), take(related)).await
+    }
+
+    async fn enable(&self, address: &BareJid, related: &mut Vec<Write>) -> Outcome {
+        self.apply(address, Change::Enable, take(related)).await
     }
 
     async fn remove(&self, address: &BareJid, related: &mut Vec<Write>) -> Outcome {

@@ -71,7 +71,7 @@ async fn providers(is_verify_only: bool, accounts_max: usize, time_max: Duration
     for name in ["juliet", "tybalt"] {
         stored.create(&jid(name), &old, &mut vec![]).await.unwrap();
     }
-    stored.disable(&jid("tybalt"), true, &mut vec![]).await.unwrap();
+    stored.disable(&jid("tybalt"), None, &mut vec![]).await.unwrap();
     let other =
         is_verify_only.then(|| (DOMAIN.to_owned(), Arc::new(VerifyOnly(stored)) as Arc<dyn Accounts>));
     AccountProviders::new(store, HashMap::from_iter(other), CacheLimits { accounts_max, time_max })
@@ -143,10 +143,10 @@ async fn changes_hold(providers: &AccountProviders) {
     let cases = [
         ("juliet", Change::Create(&new), Err(AccountError::Exists)),
         ("paris", Change::SetPassword(&new, &tybalt), Err(AccountError::Unknown)),
-        ("paris", Change::Disable(true), Err(AccountError::Unknown)),
+        ("paris", Change::Disable(None), Err(AccountError::Unknown)),
         ("paris", Change::Remove, Ok(())),
         ("paris", Change::Create(&new), Ok(())),
-        ("paris", Change::Disable(true), Ok(())),
+        ("paris", Change::Disable(None), Ok(())),
         ("paris", Change::Remove, Ok(())),
         ("juliet", Change::AddKeys(&added), Ok(())),
         ("tybalt", Change::SetPassword(&new, &tybalt), Ok(())),
@@ -168,7 +168,7 @@ async fn changes_hold(providers: &AccountProviders) {
     assert_eq!(provider.count(DOMAIN, Selection::Disabled).await, Ok(1));
     assert!(provider.scram_keys(&jid("juliet")).await.unwrap().unwrap().sha512.is_some());
     assert_eq!(authenticate(providers, &jid("tybalt"), "new").await, Ok(None), "the account stays disabled");
-    providers.change(&jid("tybalt"), Change::Disable(false), vec![]).await.unwrap();
+    providers.change(&jid("tybalt"), Change::Enable, vec![]).await.unwrap();
     assert!(authenticate(providers, &jid("tybalt"), "new").await.unwrap().is_some());
     assert_eq!(provider.verify_password(&jid("tybalt"), "old", DOMAIN.into()).await, Ok(false));
 }

@@ -209,8 +209,12 @@ impl Linker<'_> {
         let (sources, bearer) = (providers.sources(domain), providers.capabilities(domain).bearer);
         let find = |kind| sources.iter().find(|source| source.kind() == kind);
         let absent = || refusal(jid, "the domain does not have that source; add it to the settings first");
-        let kept =
-            Credentials { disabled: old.disabled, generation: old.generation, ..Credentials::default() };
+        let kept = Credentials {
+            disabled: old.disabled,
+            reason: old.reason.clone(),
+            generation: old.generation,
+            ..Credentials::default()
+        };
         let user = match self.request.source {
             SourceName::Local if subject.is_some() => {
                 return Err(refusal(jid, "a local account has no subject"));

@@ -12,7 +12,7 @@ use muster_actors::tasks::Next;
 use muster_actors::{AccountService, System, key_derivation};
 use muster_cluster::Epoch;
 use muster_proto::accounts::records;
-use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
+use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation, SuspensionReason};
 use muster_proto::options::Options;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::StoreError;
@@ -164,12 +164,28 @@ impl Users {
         self.run(jid, Operation::SetPassword(credentials, None)).await
     }
 
-    /// Enables or disables an account.
+    /// Ends the sessions of an account, and refuses its logins with this reason. Its credentials stay.
     ///
     /// # Errors
     /// The account does not exist, or the change is not confirmed.
-    pub async fn set_enabled(&self, jid: &str, enabled: bool) -> Result<BareJid, UserError> {
-        self.run(self.account(jid)?, Operation::SetEnabled(enabled)).await
+    pub async fn disable(&self, jid: &str, reason: Option<SuspensionReason>) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::Disable(reason)).await
+    }
+
+    /// Lets a disabled account log in again.
+    ///
+    /// # Errors
+    /// The account does not exist, its source has disabled it, or the change is not confirmed.
+    pub async fn enable(&self, jid: &str) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::Enable).await
+    }
+
+    /// Ends the sessions of an account, and erases its device passwords, tokens, push registrations and open invitations.
+    ///
+    /// # Errors
+    /// The account does not exist, or the change is not confirmed.
+    pub async fn revoke_access(&self, jid: &str) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::RevokeAccess).await
     }
 
     /// Removes an account with its data and its rights.

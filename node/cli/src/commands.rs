@@ -125,7 +125,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user import" ["accounts.txt"] uses: "POST /accounts/import";
     /// Set the password of an account, read from standard input; its sessions end
     "user password JID" ["juliet@example.org"]
-        call: "PATCH /accounts/{jid}", secret: "password", omit: "enabled", offline: Some(user::set_password),
+        call: "PATCH /accounts/{jid}", secret: "password", omit: "enabled reason", offline: Some(user::set_password),
         done: "{jid}: has a new password";
     /// Create a link at which a user chooses a new password; it works once, for 24 hours
     "user reset-link JID" ["juliet@example.org"]
@@ -134,12 +134,16 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "user reset-totp JID" ["juliet@example.org"]
         call: "DELETE /accounts/{jid}/totp", offline: Some(user::reset_totp), ask: "Remove the TOTP secret of {jid}?",
         done: "{jid}: enrols again at the next login to the dashboard";
-    /// End the sessions of an account, and refuse its logins. Its data stays
-    "user disable JID" ["juliet@example.org"]
+    /// End the sessions of an account, and refuse its logins. Its data and its credentials stay
+    "user disable JID" ["juliet@example.org", "juliet@example.org --reason 'The invoice of May is unpaid.'"]
         call: "PATCH /accounts/{jid}", fixed: "enabled=false", omit: "password", done: "{jid}: disabled";
     /// Let a disabled account log in again
     "user enable JID" ["juliet@example.org"]
-        call: "PATCH /accounts/{jid}", fixed: "enabled=true", omit: "password", done: "{jid}: enabled";
+        call: "PATCH /accounts/{jid}", fixed: "enabled=true", omit: "password reason", done: "{jid}: enabled";
+    /// End the sessions of an account, and erase its device passwords, login tokens, push registrations and open invitations
+    "user revoke JID" ["juliet@example.org"]
+        call: "DELETE /accounts/{jid}/access", ask: "Revoke the access of all devices of {jid}?",
+        done: "{jid}: all devices must log in again. The password is unchanged";
     /// Remove an account and all its data; its sessions end
     "user remove JID" ["tybalt@example.org"]
         call: "DELETE /accounts/{jid}", offline: Some(user::remove),
@@ -288,7 +292,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "domain show" ["example.net"] uses: "GET /domains/{name}";
     "domain add" ["example.net --admin prince@example.net --accounts-max 100"] uses: "POST /domains";
     "domain set" ["example.net --title Verona", "example.net --unset quota.accounts_max"] uses: "PATCH /domains/{name}";
-    "domain suspend" ["example.net"]
+    "domain suspend" ["example.net", "example.net --reason 'The invoice of May is unpaid.'"]
         uses: "POST /domains/{name}/{action}", ask: "End all sessions of {name}, and refuse its logins and messages?";
     "domain resume" ["example.net"] uses: "POST /domains/{name}/{action}";
     "domain remove" ["example.net --yes"] uses: "DELETE /domains/{name}";

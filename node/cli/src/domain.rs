@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use muster_proto::accounts::SuspensionReason;
 use muster_proto::domains::DomainState;
 use muster_proto::uri::encode;
 use serde_json::{Map, Value, json};
@@ -40,7 +41,13 @@ pub(super) enum Command {
         settings: Settings,
     },
     /// End all sessions of a domain, and refuse its logins and messages. Its data stays. This also works while no node runs
-    Suspend(Named),
+    Suspend {
+        #[command(flatten)]
+        domain: Named,
+        /// Why the domain is suspended: one line of at most 200 characters. Its users see it after a login with correct credentials
+        #[arg(long)]
+        reason: Option<String>,
+    },
     /// End a suspension
     Resume(Named),
     /// Erase a domain with all its accounts, rooms and files. This cannot be undone, so a script needs --yes
@@ -96,16 +103,19 @@ pub(super) struct Settings {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     let path = |name: &str| format!("/domains/{}", encode(name));
-    let act = |domain: &Named, action: &str, state| {
+    let act = |domain: &Named, action: &str, state, reason: Option<SuspensionReason>| {
         let (config, name) = (domain.file.load()?, normal_name(&domain.name).map_err(to_failure)?);
         match Remote::find(&config)? {
             Some(node) => {
-                node.post(&format!("{}/{action}", path(&name)), &json!({}))?.into_result().map(drop)
+                let query = reason
+                    .map(|reason| format!("?reason={}", encode(&reason.to_string())))
+                    .unwrap_or_default();
+                node.post(&format!("{}/{action}{query}", path(&name)), &json!({}))?.into_result().map(drop)
             }
-            None => {
-                with_users(&config, async |users| Ok(set_state_in_store(&users.host, &name, state).await))?
-                    .map_err(to_failure)
-            }
+            None => with_users(&config, async |users| {
+                Ok(set_state_in_store(&users.host, &name, state, reason).await)
+            })?
+            .map_err(to_failure),
         }
     };
     match command {
@@ -123,15 +133,16 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                 eprintln!("warning: without {source}, its users cannot log in. Their data stays");
             }
         }
-        Command::Suspend(domain) => {
-            act(&domain, "suspend", DomainState::Suspended)?;
+        Command::Suspend { domain, reason } => {
+            let reason = reason.map(SuspensionReason::try_from).transpose().map_err(to_failure)?;
+            act(&domain, "suspend", DomainState::Suspended, reason)?;
             output::done(&format!(
                 "{} is suspended. Its data stays; `muster domain resume` ends the suspension.",
                 domain.name
             ));
         }
         Command::Resume(domain) => {
-            act(&domain, "resume", DomainState::Active)?;
+            act(&domain, "resume", DomainState::Active, None)?;
             output::done(&format!("{} is active.", domain.name));
         }
         Command::Remove(Named { name, file }) => {
@@ -207,6 +218,7 @@ fn print(domain: DomainDetails) {
     let certificate = domain.certificate.map(|it| format!("{} for {}", it.source, it.names.join(", ")));
     let rows = [
         ("state", domain.state),
+        ("reason", domain.reason.unwrap_or_default()),
         (
             "source",
             if domain.source == "file" { "configuration file" } else { "added at run time" }.to_owned(),

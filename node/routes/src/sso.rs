@@ -13,8 +13,8 @@ use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{CodeFlow, ShareKey, System, now};
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::audit;
+use muster_proto::sasl::Hash;
 use muster_proto::sasl::bearer::BearerError;
-use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::uri;
 use serde::{Deserialize, Serialize};
 
@@ -329,13 +329,10 @@ pub(super) async fn begin_session(
         mechanism: "OpenID Connect",
         client: origin.software.as_deref(),
     };
-    let is_enabled = |found: Credentials| match found.disabled {
-        true => Err(BearerError::Invalid("the account is disabled".into())),
-        false => Ok(found),
-    };
     let share = ShareKey::of_network(user.account.domain().as_str(), peer);
-    let found = system.accounts().admit(user, share).await.and_then(is_enabled);
-    audit!(system.options(), origin.site, "OpenID Connect", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
+    let found = system.accounts().admit(user, share).await;
+    let is_admitted = found.as_ref().is_ok_and(|found| !found.disabled);
+    audit!(system.options(), origin.site, "OpenID Connect", who = %user.account, %peer, right = is_admitted, "single sign-on");
     let found = match found {
         Ok(found) => found,
         Err(error) => {
@@ -343,6 +340,12 @@ pub(super) async fn begin_session(
             return Err(refusal(user.account.domain().as_str(), &error));
         }
     };
+    if let Some(explanation) = found.explanation() {
+        system
+            .record_login(&attempt, LoginResult::Failed { reason: "the account is disabled", exists: true });
+        return Err(ApiError::new(StatusCode::FORBIDDEN, explanation));
+    }
+
     match page {
         Page::Admin => Ok(api::begin_session(shared, &attempt, &found, origin.site).await?.to_string()),
         Page::Account => account::begin_session(shared, &attempt, &found).await,

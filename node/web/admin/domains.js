@@ -3,7 +3,7 @@
 import { call, get, may, session, whoAmI } from "./api.js";
 import { h, update } from "./dom.js";
 import { list } from "./list.js";
-import { action, ask, attempt, confirm, facts } from "./parts.js";
+import { REASON, action, ask, attempt, confirm, facts } from "./parts.js";
 import { history } from "./settings.js";
 import { count, date } from "./words.js";
 
@@ -96,7 +96,8 @@ function domain(main, name) {
   };
   const suspend = async () => {
     const text = "All sessions end. Logins and messages are refused until you resume the domain. Its data stays.";
-    if (await confirm(`Suspend ${name}?`, text, "Suspend", "POST", `${at(name)}/suspend`, "The domain is suspended.")) await look();
+    const work = ({ reason }) => call("POST", `${at(name)}/suspend${reason && `?reason=${encodeURIComponent(reason)}`}`);
+    if (await ask({ title: `Suspend ${name}?`, text, fields: [REASON], button: "Suspend", kind: "danger", work, done: "The domain is suspended." })) await look();
   };
   const resume = async () => (await attempt(() => call("POST", `${at(name)}/resume`), "The domain is active.")) && look();
   const remove = async () => {
@@ -128,6 +129,7 @@ function domain(main, name) {
         session.cluster ? ["Change it on the page ", h("a", { href: "#/settings" }, "Settings"), "."] : "Administrators of the cluster can change it."),
       facts(
         ["State", STATES[one.state]],
+        one.reason && ["Reason", one.reason],
         one.title && ["Organisation", one.title],
         one.web_url && ["Web address", one.web_url],
         ["Administrators", one.admins.join(", ") || "none"],

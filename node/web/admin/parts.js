@@ -91,6 +91,9 @@ export const showLink = (title, text, link, label = "Link") => ask({
   work: () => copy(link).catch(() => Promise.reject(new Error("The browser does not allow this. Please copy it by hand."))),
 });
 
+/** The field for the reason of a disabled account or a suspended domain. */
+export const REASON = { label: "Reason", name: "reason", maxlength: 200, hint: "Optional. Users see it after a login with correct credentials." };
+
 /** Asks before something that cannot be undone. */
 export const confirm = (title, text, button, method, path, done) =>
   ask({ title, text, button, kind: "danger", work: () => call(method, path), done });

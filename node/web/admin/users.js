@@ -6,7 +6,7 @@ import { groupLink } from "./groups.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
 import { withLogins } from "./logins.js";
-import { action, ask, attempt, confirm, facts, heading, showLink, table, views } from "./parts.js";
+import { REASON, action, ask, attempt, confirm, facts, heading, showLink, table, views } from "./parts.js";
 import { ago, count, date, plural } from "./words.js";
 
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
@@ -193,6 +193,17 @@ function user(main, jid) {
     await showLink("Password reset link", text, new URL(link.url, location.origin).href);
   };
 
+  const disable = () => ask({
+    title: `Disable ${jid}?`, text: "All sessions end. Logins and push notifications stop until you enable the account. Then its apps work again.",
+    fields: [REASON], button: "Disable", kind: "danger", done: "The account was disabled.",
+    work: ({ reason }) => call("PATCH", at(jid), { enabled: false, ...(reason && { reason }) }),
+  });
+
+  const revoke = () => {
+    const text = "All sessions end. Device passwords, login tokens, push registrations and open invitations are erased. The password stays.";
+    return confirm(`Revoke all access of ${jid}?`, text, "Revoke", "DELETE", `${at(jid)}/access`, "All devices must log in again.");
+  };
+
   const remove = async () => {
     const text = "The account, its messages, contacts, files and settings are deleted, and its contacts are notified. This cannot be undone.";
     if (await confirm(`Delete ${jid}?`, text, "Delete", "DELETE", at(jid), `${jid} was deleted.`)) location.hash = "#/users";
@@ -210,13 +221,15 @@ function user(main, jid) {
           !account.source && account.enabled && action("accounts", "Reset link", passwordLink),
           clients.length > 0 && action("accounts", "Disconnect", () => disconnect(jid).then(look)),
           account.enabled
-            ? action("accounts", "Disable", () => change({ enabled: false }, "The account was disabled."))
+            ? action("accounts", "Disable", () => disable().then(look))
             : action("accounts", "Enable", () => change({ enabled: true }, "The account was enabled.")),
+          action("accounts", "Revoke access", () => revoke().then(look)),
           action("accounts", "Delete", remove, "danger"))),
       !account.enabled && h("p", { class: "error" }, "This account is disabled. Logins are refused."),
       facts(
         ["source", sourceOf(account)],
         ["state", stateOf(account)],
+        account.reason && ["reason", account.reason],
         ["last login", lastLogin(account)],
         account.site && ["home site", account.site],
         ["last active", account.last_active ? ago(account.last_active) : "unknown"],

@@ -71,7 +71,9 @@ converse.plugins.add("muster", {
       inbound,
       outbound,
       onInterrupted: (is) => notice(is ? "Reconnecting. Your messages will be sent afterwards." : ""),
+      onRefused: notice,
     });
+    api.listen.on("connected", () => notice(""));
     correct(this._converse, hasOmemo);
     watchSso(this._converse);
     if (settings.sites) markWaitingMessages(this._converse, [...settings.domains, settings.rooms]);

@@ -1,4 +1,4 @@
-//! Changes that revoke access: a new password, a disabled account, a revoked device.
+//! Changes that revoke access: a new password, a revoked device, the revocation of all access.
 //!
 //! The batch that changes the credentials also records a [`Revocation`]. The session of the account ends the streams and the push
 //! registrations, and then removes the record.
@@ -88,25 +88,16 @@ impl Revocation {
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<Vec<Write>, StoreError> {
-        let removal = |(token, invitation): (Token, Invitation)| {
-            let mut invitation = Some(invitation).filter(|it| it.used_by.is_none())?;
-            // Another invitation may have reserved the name of an expired invitation.
-            invitation.name.take_if(|_| invitation.expires <= host.now());
-            self.covers(invitation.resource.as_deref()).then(|| invitation.removal_writes(&token))
+        let removal = |(id, invitation): (String, Invitation)| {
+            let is_covered = self.covers(invitation.resource.as_deref());
+            let token = Token::stored(account.clone(), id);
+            if is_covered { invitation_removal(&token, invitation, host.now()) } else { vec![] }
         };
+
         let stored = INVITATIONS.all(account).read(host).await?;
-        let own = stored.into_iter().map(|(id, invitation)| (Token::stored(account.clone(), id), invitation));
-        let mut writes: Vec<_> = own.filter_map(removal).flatten().collect();
-        if self.device.is_some() {
-            return Ok(writes);
-        }
-        for field in ISSUED_INVITATIONS.all_names(account).read(host).await? {
-            if let Some(token) = Token::from_path(&field)
-                && let Some(invitation) = INVITATIONS.get(&token.owner, &token.id).read(host).await?
-            {
-                writes.extend(removal((token, invitation)).into_iter().flatten());
-            }
-            writes.push(ISSUED_INVITATIONS.remove(account, &field));
+        let mut writes: Vec<_> = stored.into_iter().flat_map(removal).collect();
+        if self.device.is_none() {
+            writes.extend(issued_invitation_removals(host, account).await?);
         }
         Ok(writes)
     }
@@ -125,6 +116,33 @@ impl Revocation {
         }
         is_handled.then_some(()).ok_or(AccountError::Unconfirmed)
     }
+}
+
+/// The writes that remove an invitation and its reserved name. A used invitation stays.
+fn invitation_removal(token: &Token, mut invitation: Invitation, now: Timestamp) -> Vec<Write> {
+    if invitation.used_by.is_some() {
+        return vec![];
+    }
+    // Another invitation may have reserved the name of an expired invitation.
+    invitation.name.take_if(|_| invitation.expires <= now);
+    invitation.removal_writes(token)
+}
+
+/// The writes that remove the open invitations which an administrator has made for other owners.
+pub(super) async fn issued_invitation_removals(
+    host: &impl AccountEnvironment,
+    administrator: &BareJid,
+) -> Result<Vec<Write>, StoreError> {
+    let mut writes = vec![];
+    for field in ISSUED_INVITATIONS.all_names(administrator).read(host).await? {
+        if let Some(token) = Token::from_path(&field)
+            && let Some(invitation) = INVITATIONS.get(&token.owner, &token.id).read(host).await?
+        {
+            writes.extend(invitation_removal(&token, invitation, host.now()));
+        }
+        writes.push(ISSUED_INVITATIONS.remove(administrator, &field));
+    }
+    Ok(writes)
 }
 
 pub(super) async fn set_password(
@@ -154,15 +172,20 @@ pub(super) async fn set_password(
     Err(AccountError::Busy)
 }
 
-pub(super) async fn set_enabled(host: &impl AccountEnvironment, address: &BareJid, enabled: bool) -> Outcome {
+/// Erases everything that lets a client in without the main login. The password, the subject and the TOTP secret stay.
+pub(super) async fn revoke_all(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     let revocation = Revocation::default();
+
     for _ in 0..ATTEMPTS_MAX {
-        let mut writes = if enabled { vec![] } else { revocation.writes(host, address).await? };
-        writes.push(records::DASHBOARD_SESSIONS.clear(address));
-        match host.change(address, Change::Disable(!enabled), writes).await {
-            Ok(()) if !enabled => return revocation.enforce(host, address).await,
+        let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;
+        let new = Credentials { devices: vec![], ..old.clone() };
+        let mut writes = revocation.writes(host, address).await?;
+        writes.extend(records::login_removals(address));
+
+        match host.change(address, Change::SetLogins(&new, &old), writes).await {
+            Ok(()) => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}
-            outcome => return outcome,
+            Err(error) => return Err(error),
         }
     }
     Err(AccountError::Busy)

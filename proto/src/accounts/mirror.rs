@@ -7,7 +7,9 @@ use jid::BareJid;
 
 use super::lock::Lock;
 use super::stored;
-use super::{AccountEnvironment, AccountError, Change, Outcome, Revocation, records, removal, retirement};
+use super::{
+    AccountEnvironment, AccountError, Change, Outcome, Revocation, StateChange, records, removal, retirement,
+};
 use crate::sasl::{Credentials, External, Source};
 use crate::store::{StoreError, Write, table};
 
@@ -193,9 +195,18 @@ pub(super) async fn update(
         writes.extend(revocation.writes(host, address).await?);
         writes.extend(records::login_removals(address));
     }
-    host.change(address, Change::Mirror(&old.mirroring(external), Some(old)), writes).await?;
-    match revocation {
-        Some(revocation) => revocation.enforce(host, address).await,
+
+    // A session entity that was loaded while the account was disabled sends no notifications until it learns of the change.
+    let new = old.mirroring(external);
+    let enabling = (old.disabled && !new.disabled).then(|| StateChange(host.random()));
+    writes.extend(enabling.map(|change| change.record(address)));
+    host.change(address, Change::Mirror(&new, Some(old)), writes).await?;
+
+    if let Some(revocation) = revocation {
+        revocation.enforce(host, address).await?;
+    }
+    match enabling {
+        Some(change) => change.enforce(host, address).await,
         None => Ok(()),
     }
 }

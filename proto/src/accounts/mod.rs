@@ -21,6 +21,7 @@ mod retirement;
 mod rights;
 pub mod single_sign_on;
 pub mod stored;
+mod suspension;
 
 use std::time::Duration;
 
@@ -39,6 +40,7 @@ pub use self::removal::{
 };
 pub use self::retirement::retired_address;
 pub use self::rights::configure;
+pub use self::suspension::{InvalidReason, STATE_CHANGES, StateChange, SuspensionReason};
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
 use crate::machine::{Clocks, Order, SessionId, Timestamp, store_error, unknown_outcome};
@@ -141,8 +143,12 @@ pub enum Operation {
     ClaimName,
     /// Sets the password and revokes all access. If the user made the change, the session with this number continues.
     SetPassword(Box<Credentials>, Option<SessionId>),
-    /// Enables the account, or disables it and revokes all access.
-    SetEnabled(bool),
+    /// Ends the sessions, and refuses logins until [`Operation::Enable`]. The reason replaces an earlier one.
+    Disable(Option<SuspensionReason>),
+    /// Lets a disabled account log in again, with the credentials that it had.
+    Enable,
+    /// Ends the sessions, and erases the device passwords, the tokens, the push registrations and the open invitations.
+    RevokeAccess,
     /// Revokes the access of one device (XEP-0494).
     RevokeDevice {
         /// The name of the device's stored tokens.
@@ -273,7 +279,9 @@ impl Operation {
     /// The site at which the operation must run.
     pub fn location(&self, account: &BareJid, options: &Options) -> Location {
         match self {
-            Self::SetPassword(..) | Self::SetEnabled(_) | Self::Remove => options.location(account),
+            Self::SetPassword(..) | Self::Disable(_) | Self::Enable | Self::RevokeAccess | Self::Remove => {
+                options.location(account)
+            }
             Self::Configure(..) | Self::RevokeRights if !options.sites.is_primary() => {
                 Location::At(SiteId::PRIMARY)
             }
@@ -287,8 +295,9 @@ impl Operation {
         match self {
             Self::Create(_) => Some("create"),
             Self::SetPassword(..) => Some("set password"),
-            Self::SetEnabled(true) => Some("enable"),
-            Self::SetEnabled(false) => Some("disable"),
+            Self::Enable => Some("enable"),
+            Self::Disable(_) => Some("disable"),
+            Self::RevokeAccess => Some("revoke access"),
             Self::RevokeDevice { .. } => Some("revoke device"),
             Self::Close | Self::Remove => Some("remove"),
             Self::Purge | Self::ClaimName | Self::Redeem(_) | Self::Configure(..) | Self::RevokeRights => {
@@ -306,7 +315,11 @@ impl Operation {
             Self::Create(credentials) => creation::create(host, account, &credentials, vec![]).await,
             Self::ClaimName => host.claim_name(account).await,
             Self::SetPassword(credentials, by) => access::set_password(host, account, &credentials, by).await,
-            Self::SetEnabled(enabled) => access::set_enabled(host, account, enabled).await,
+            Self::Disable(reason) => {
+                suspension::set_state(host, account, Change::Disable(reason.as_ref())).await
+            }
+            Self::Enable => suspension::set_state(host, account, Change::Enable).await,
+            Self::RevokeAccess => access::revoke_all(host, account).await,
             Self::RevokeDevice { client, device, .. } => {
                 access::revoke_device(host, account, client, device).await
             }
@@ -335,6 +348,7 @@ impl Operation {
 /// The store failed. The work stays recorded.
 pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     access::resume(host, domain).await?;
+    suspension::resume(host, domain).await?;
     groups::resume(host, domain).await?;
     removal::resume(host, domain).await?;
     files::delete_due(host, domain).await

@@ -3,6 +3,7 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use super::SuspensionReason;
 use crate::sasl::bearer::BearerSupport;
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::{Credentials, Hash};
@@ -104,8 +105,10 @@ pub enum Change<'a> {
     /// Sets the device passwords and the subject of the first credentials. The account must still have the second.
     /// The store keeps these for the accounts of all providers.
     SetLogins(&'a Credentials, &'a Credentials),
-    /// Disables the account, or enables it again.
-    Disable(bool),
+    /// Disables the account. The reason replaces an earlier one.
+    Disable(Option<&'a SuspensionReason>),
+    /// Enables the account again.
+    Enable,
     /// Replaces the second credentials of a mirrored account, or creates it. The store makes this change for every provider.
     Mirror(&'a Credentials, Option<&'a Credentials>),
     /// Removes the account.

@@ -77,7 +77,8 @@ pub async fn apply(
         {
             Ok(())
         }
-        (Change::Disable(disabled), Some(after)) if after.disabled == disabled => Ok(()),
+        (Change::Disable(reason), Some(after)) if after.disabled && after.reason.as_ref() == reason => Ok(()),
+        (Change::Enable, Some(after)) if !after.disabled => Ok(()),
         (Change::Mirror(new, _), Some(after)) if after == *new => Ok(()),
         // Another change has preceded this write, or has followed it.
         _ => Err(AccountError::Busy),
@@ -98,6 +99,7 @@ pub fn writes(
     };
     let to_json = |credentials: &Credentials| serde_json::to_vec(credentials).expect("keys are plain data");
     let old = stored.as_ref().map(|json| decode(address, json)).unwrap_or_default();
+    let is_disabled_by_source = old.external.as_ref().is_some_and(|it| !it.is_active());
     let (json, mut writes) = match (change, &stored) {
         (Change::Remove, _) => {
             let entries = [Selection::All, Selection::Disabled].map(|selection| entry(selection, false));
@@ -117,27 +119,26 @@ pub fn writes(
             return Err(AccountError::Busy);
         }
         (Change::SetPassword(new, _), _) => {
-            let Credentials { disabled, generation, .. } = old;
-            (to_json(&Credentials { disabled, generation, ..new.clone() }), vec![])
+            let Credentials { disabled, reason, generation, .. } = old;
+            (to_json(&Credentials { disabled, reason, generation, ..new.clone() }), vec![])
         }
         (Change::SetLogins(new, _), Some(stored)) => {
             let (devices, subject) = (new.devices.clone(), new.subject.clone());
             (to_json(&Credentials { devices, subject, ..intact(stored)? }), vec![])
         }
         (Change::AddKeys(keys), Some(stored)) => (keys.add_to(stored).ok_or(AccountError::Busy)?, vec![]),
-        (Change::Disable(disabled), _) if old.external.as_ref().is_some_and(|it| !it.is_active()) => {
-            if !disabled {
-                return Err(AccountError::DisabledBySource);
-            }
+        (Change::Disable(reason), _) if is_disabled_by_source => {
             let external = old.external.clone().map(|external| External { stays_disabled: true, ..external });
-            (to_json(&Credentials { external, ..old }), vec![])
+            (to_json(&Credentials { external, reason: reason.cloned(), ..old }), vec![])
         }
-        (Change::Disable(disabled), Some(stored)) => {
-            let mut new = Credentials { disabled, ..intact(stored)? };
-            if disabled {
-                (new.devices, new.subject) = (vec![], None);
-            }
-            (to_json(&new), vec![entry(Selection::Disabled, disabled)])
+        (Change::Disable(reason), Some(stored)) => {
+            let new = Credentials { disabled: true, reason: reason.cloned(), ..intact(stored)? };
+            (to_json(&new), vec![entry(Selection::Disabled, true)])
+        }
+        (Change::Enable, _) if is_disabled_by_source => return Err(AccountError::DisabledBySource),
+        (Change::Enable, Some(stored)) => {
+            let new = Credentials { disabled: false, reason: None, ..intact(stored)? };
+            (to_json(&new), vec![entry(Selection::Disabled, false)])
         }
     };
     writes.push(Write::swap(CREDENTIALS.key(address), stored, json));

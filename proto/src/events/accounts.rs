@@ -210,12 +210,13 @@ pub fn account_change(
     account: &BareJid,
     change: accounts::Change<'_>,
 ) -> Vec<Write> {
-    use accounts::Change::{AddKeys, Create, Disable, Mirror, Remove, SetLogins, SetPassword};
+    use accounts::Change::{AddKeys, Create, Disable, Enable, Mirror, Remove, SetLogins, SetPassword};
     let state = |is_disabled| if is_disabled { "disabled" } else { "enabled" };
     let change = match change {
         Create(_) | Mirror(_, None) => "created",
         SetPassword(..) => "password",
-        Disable(is_disabled) => state(is_disabled),
+        Disable(_) => state(true),
+        Enable => state(false),
         Mirror(new, Some(old)) if new.disabled != old.disabled => state(new.disabled),
         Remove => "removed",
         AddKeys(_) | SetLogins(..) | Mirror(..) => return vec![],

@@ -4,7 +4,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::{Incarnation, SessionId, SocketId, Timestamp};
-use crate::accounts::Revocation;
+use crate::accounts::{Revocation, StateChange};
 use crate::remote_domain::Direction;
 use crate::session::SmEvent;
 use crate::site::link::Cursor;
@@ -137,6 +137,8 @@ pub enum Order {
     Partition(Box<crate::external::partition::PartitionMessage>),
     /// The account can have lost sessions: write their last events. See [`crate::events::sessions`].
     CheckSessions,
+    /// The account was disabled or enabled: read its state, and confirm this change.
+    CheckState(StateChange),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

@@ -13,6 +13,7 @@ use subtle::ConstantTimeEq;
 use super::External;
 use super::device_passwords::DevicePassword;
 use super::upgrade::{NewKeys, Upgrade};
+use crate::accounts::SuspensionReason;
 
 /// The default number of PBKDF2 iterations for new passwords. A derivation takes some milliseconds of CPU time: on the
 /// server for PLAIN, on the client for SCRAM.
@@ -117,10 +118,13 @@ pub struct Credentials {
     /// An administrator or the source of the account has disabled it, so no client can log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// The device passwords, oldest first. A new main password and a disabled account remove them.
+    /// Why an administrator has disabled the account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<SuspensionReason>,
+    /// The device passwords, oldest first. A new main password and the revocation of all access remove them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DevicePassword>,
-    /// The subject of the first token, unless it is the id in `external`. Disabling removes them.
+    /// The subject of the first token, unless it is the id in `external`. Only an administrator's link replaces it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// The system that manages the account. `None`: the account is local.
@@ -183,6 +187,14 @@ impl Credentials {
             }
             None => self.primary().map(|(_, keys)| keys.stored_key).unwrap_or_default(),
         }
+    }
+
+    /// Why the account has no access, as a text for its authenticated user. `None`: the account is enabled.
+    pub fn explanation(&self) -> Option<String> {
+        self.disabled.then(|| match &self.reason {
+            Some(reason) => format!("This account is disabled. Reason: {reason}"),
+            None => "This account is disabled. Please contact its administrator.".to_owned(),
+        })
     }
 
     /// Whether the account has the keys of any hash.

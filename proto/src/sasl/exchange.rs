@@ -101,8 +101,8 @@ pub struct Exchange {
     used: Option<(ClientTokens, ClientTokens)>,
     /// The lookup has found the account.
     exists: bool,
-    /// An administrator has disabled the account.
-    is_disabled: bool,
+    /// Set if the account is disabled: see [`Credentials::explanation`].
+    explanation: Option<String>,
     /// A source manages the account.
     is_external: bool,
     /// The account is not yet stored for the user who has its name in the source.
@@ -169,7 +169,7 @@ impl Exchange {
             owner: None,
             used: None,
             exists: false,
-            is_disabled: false,
+            explanation: None,
             is_external: false,
             is_unclaimed: false,
             verifier: None,
@@ -256,7 +256,8 @@ impl Exchange {
     }
 
     fn note_account(&mut self, found: &Credentials) {
-        (self.exists, self.is_disabled, self.is_external) = (true, found.disabled, found.external.is_some());
+        (self.exists, self.is_external) = (true, found.external.is_some());
+        self.explanation = found.explanation();
         self.is_unclaimed = found.external.as_ref().is_some_and(|external| external.is_unclaimed());
         if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
             self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
@@ -377,8 +378,8 @@ impl Exchange {
     fn success(&mut self, data: Option<Vec<u8>>) -> Result<Step, Refusal> {
         let account = self.account.clone().ok_or(Failure::NotAuthorized)?;
         // Only clients with the correct password are told that the account is disabled.
-        if self.is_disabled {
-            return Err(Failure::AccountDisabled.into());
+        if let Some(explanation) = &self.explanation {
+            return Err(Refusal::explained(explanation.clone()));
         }
         Ok(Step::Success { account, anonymous: false, data })
     }

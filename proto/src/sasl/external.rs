@@ -75,7 +75,6 @@ impl Credentials {
         let by_administrator = self.disabled && old.is_none_or(|old| old.is_active() || old.stays_disabled);
         let has_new_password = old.is_some_and(|old| external.password_changed > old.password_changed);
         let devices = if has_new_password || !external.is_active() { vec![] } else { self.devices.clone() };
-        let subject = self.subject.clone().filter(|_| external.is_active());
         let external = External {
             stays_disabled: by_administrator && !external.is_active(),
             password_changed: external.password_changed.max(old.map_or(0, |old| old.password_changed)),
@@ -85,7 +84,6 @@ impl Credentials {
             disabled: by_administrator || !external.is_active(),
             external: Some(external),
             devices,
-            subject,
             ..self.clone()
         }
     }

@@ -37,7 +37,7 @@ failures! {
     TemporaryAuthFailure "temporary-auth-failure" "the server cannot check it now",
 }
 
-/// A failure and its reason. Only the failure is sent to the client.
+/// A failure and its reason. The client gets only the failure and the explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The condition for the client.
@@ -46,13 +46,23 @@ pub struct Refusal {
     pub reason: Cow<'static, str>,
     /// Whether a password was tested. Only such failures count against the rate limits.
     pub is_guess: bool,
+    /// The text for a client that has proved its credentials.
+    pub explanation: Option<String>,
+}
+
+impl Refusal {
+    /// Refuses correct credentials of a disabled account or a suspended domain.
+    /// That is no guess, so apps that keep trying do not lock their user out when the access returns.
+    pub fn explained(explanation: String) -> Self {
+        Self { is_guess: false, explanation: Some(explanation), ..Failure::AccountDisabled.into() }
+    }
 }
 
 impl Failure {
     /// Adds a reason for the log.
     pub fn because(self, reason: impl Into<Cow<'static, str>>) -> Refusal {
         let is_guess = matches!(self, Self::NotAuthorized | Self::AccountDisabled);
-        Refusal { failure: self, reason: reason.into(), is_guess }
+        Refusal { failure: self, reason: reason.into(), is_guess, explanation: None }
     }
 }
 

@@ -34,6 +34,7 @@ pub mod submission;
 mod subscribing;
 pub mod subscription;
 pub mod subscription_repair;
+mod suspension;
 mod transient;
 mod unacked;
 mod unloaded;
@@ -183,6 +184,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<rules::SeparatedContacts>(),
         StateKind::of::<strangers::OfflineSenders>(),
         StateKind::of::<submission::RefusedSubmissions>(),
+        StateKind::of::<suspension::Disabled>(),
         StateKind::of::<unreplicated::StalePresence>(),
         StateKind::of::<verifiers::KeptVerifier>(),
         StateKind::of::<Generation>(),
@@ -247,6 +249,9 @@ impl Machine for Session {
         self.features.restore(owner, states.into_map()?)?;
         journal::restore(&mut self.features, owner, heads)?;
         credentials.iter().filter_map(removal::generation).for_each(|change| self.features.apply(change));
+        if credentials.is_some_and(|found| found.disabled) {
+            self.features.apply(FeatureChange::new::<suspension::Disabled>(&true));
+        }
         Ok(())
     }
 
@@ -265,6 +270,10 @@ impl Machine for Session {
         }
         match input {
             Input::Login { socket, request, instead_of } => {
+                // The order that has disabled the account can overtake a login that was checked before it.
+                if self.is_disabled() {
+                    self.check_state(None, step);
+                }
                 self.handle_session_request(socket, request, instead_of, step)
             }
             Input::Client { sid, stanza } => self.on_client_stanza(sid, stanza, step),
@@ -295,6 +304,7 @@ impl Machine for Session {
             Input::Order(Order::EndStreams) => self.end_streams(step),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
             Input::Order(Order::CheckSessions) => sessions::check_index(&mut Cx::of_account(self, step)),
+            Input::Order(Order::CheckState(change)) => self.check_state(Some(change), step),
             Input::Shutdown => self.end_if_inactive(step),
             Input::Order(Order::CheckArchive) if self.exists => crate::archive::check_limits(self, step),
             Input::Order(Order::Unreachable(_) | Order::Partition(_) | Order::CheckArchive)

@@ -81,10 +81,23 @@ impl Session {
 
     /// Ends all sessions if the domain is suspended or removed. Tokens and push registrations stay.
     pub(super) fn end_if_inactive(&mut self, step: &mut Step<'_, Self>) {
-        let Some(text) = step.options.unavailability(self.address.domain().as_str()) else { return };
+        let domain = self.address.domain().as_str();
+        // Anybody can be a guest, so guests do not learn the reason.
+        let text = if self.anonymous {
+            step.options.unavailability(domain)
+        } else {
+            step.options.explanation(domain)
+        };
+        if let Some(text) = text {
+            self.end_suspended(&text, step);
+        }
+    }
+
+    /// Ends all sessions with this text, and makes the sleeping devices leave their rooms.
+    pub(super) fn end_suspended(&mut self, text: &str, step: &mut Step<'_, Self>) {
         for sid in self.sids() {
             self.refuse_deferred(sid, step);
-            self.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, &text), step);
+            self.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, text), step);
         }
         self.notify_features(None, &Event::Evicted(None), step);
     }

@@ -191,7 +191,7 @@ impl Stream {
         let mut begun = None;
         let failure = match (state, element.name()) {
             (State::AwaitingStartTls, _) if begins => Failure::EncryptionRequired,
-            (State::Unauthenticated, _) if begins && self.unavailability(step).is_some() => {
+            (State::Unauthenticated, _) if begins && self.refuses_all_logins(step) => {
                 Failure::AccountDisabled
             }
             (State::Unauthenticated, _) if begins => match self.start_login(element, step) {
@@ -237,6 +237,11 @@ impl Stream {
     /// Why the domain of the stream accepts no logins.
     fn unavailability(&self, env: &Env<'_>) -> Option<String> {
         env.options.unavailability(self.domain.as_deref()?)
+    }
+
+    /// Whether the domain of the stream refuses logins without a check of the credentials.
+    fn refuses_all_logins(&self, env: &Env<'_>) -> bool {
+        self.domain.as_deref().is_some_and(|domain| env.options.refusal_before_login(domain).is_some())
     }
 
     fn start_login(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
@@ -341,6 +346,12 @@ impl Stream {
             Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, step)),
             Step::VerifyBearer(check) => Ok(wait_for(Effect::VerifyBearer(check), login, step)),
             Step::FindVerifier(account, wanted) => self.find_verifier(login, account, wanted, step),
+            Step::Success { account, anonymous, .. } if self.unavailability(step).is_some() => {
+                let explanation = step.options.explanation(account.domain().as_str()).filter(|_| !anonymous);
+                let refusal = Failure::AccountDisabled.because("the domain is suspended");
+                let refusal = Refusal { is_guess: false, explanation, ..refusal };
+                self.refuse_login(ns, refusal, login.method(), Some(account), step)
+            }
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
                 if matches!(&self.peer, Peer::Relayed(it) if it.is_of_branch)
@@ -391,10 +402,17 @@ impl Stream {
     ) -> Result<State, StreamError> {
         // The next attempt needs its own lookup, which counts against the limits.
         self.withdraw_credentials();
-        let failure = refusal.failure;
+        let unavailability = self.unavailability(step);
+        let failure = match refusal.failure {
+            // A suspended domain does not ask its sources. The password can be correct, so the client must not discard it.
+            Failure::NotAuthorized if unavailability.is_some() => Failure::AccountDisabled,
+            failure => failure,
+        };
         let is_free = !refusal.is_guess && failure != Failure::TemporaryAuthFailure;
+        let text = refusal.explanation.clone().or(unavailability);
+
         step.push(Effect::LoginFailed { account, method, refusal });
-        let text = self.unavailability(step).map(|text| el("text", ns).text_of(text.as_str()));
+        let text = text.map(|text| el("text", ns).text_of(text.as_str()));
         step.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
         self.count_failure(is_free)
     }

@@ -138,6 +138,7 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Partition(Box::new(PartitionMessage::Relay(SOCKET, ORIGIN, iq()))),
         Order::Partition(Box::new(PartitionMessage::Acked(ORIGIN))),
         Order::CheckSessions,
+        Order::CheckState(muster_proto::accounts::StateChange(7)),
     ]
 }
 

@@ -6,6 +6,7 @@ mod patch;
 
 use muster_actors::System;
 use muster_proto::accounts::AccountError;
+use muster_proto::accounts::SuspensionReason;
 use muster_proto::domains::DomainState;
 use muster_proto::options::Options;
 use muster_proto::revisions::Revision;
@@ -133,10 +134,12 @@ impl DomainAdmin<'_> {
     }
 
     /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot be undone.
+    /// Only a suspension has a `reason`, which replaces an earlier one.
     pub async fn set_state(
         &self,
         name: &str,
         state: DomainState,
+        reason: Option<SuspensionReason>,
         mut draft: Revision,
     ) -> Result<(), DomainError> {
         if state == DomainState::Removing && self.stored.record(name).is_some_and(|old| old.state == state) {
@@ -154,7 +157,7 @@ impl DomainAdmin<'_> {
                 record.settings.remove("push");
                 record.secrets.clear();
             }
-            Ok(DomainRecord { state, ..record })
+            Ok(DomainRecord { state, reason, ..record })
         })
         .await
     }

@@ -256,11 +256,16 @@ impl Import<'_> {
         }
         if account.is_disabled != old.is_disabled && current.external.is_none() {
             (login.is_disabled, new.disabled) = (account.is_disabled, account.is_disabled);
+            new.reason.take_if(|_| !account.is_disabled);
         }
         let mut writes =
             Vec::from_iter((login != old).then(|| ledger::write(address.as_str(), LOGIN, &login)));
         if new != *current {
-            writes.extend(records::login_removals(address));
+            if new.fingerprint() == current.fingerprint() {
+                writes.push(records::DASHBOARD_SESSIONS.clear(address));
+            } else {
+                writes.extend(records::login_removals(address));
+            }
             writes.extend(writes_of(address, Change::Mirror(&new, Some(current)), before));
         }
         self.report.count(

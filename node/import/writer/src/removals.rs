@@ -130,7 +130,7 @@ impl Import<'_> {
         let operation = if is_used {
             let reason = "The old server has deleted it, but it was used on Muster. It is now disabled, and keeps its data.";
             self.report.left_out(Kind::Account, 1, address, reason);
-            Operation::SetEnabled(false)
+            Operation::Disable(None)
         } else {
             self.report.count(Kind::Account, Outcome::Removed, 1);
             Operation::Remove

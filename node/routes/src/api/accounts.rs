@@ -11,7 +11,7 @@ use jid::BareJid;
 use muster_actors::{PageRange, System};
 use muster_cluster::Incarnation;
 use muster_proto::accounts::AccountQuery::List;
-use muster_proto::accounts::Selection;
+use muster_proto::accounts::{Selection, SuspensionReason};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::machine::{Order, Read};
 use muster_proto::ns;
@@ -86,6 +86,8 @@ pub(super) struct AccountQuery {
 pub(super) struct AccountChange {
     password: Option<String>,
     enabled: Option<bool>,
+    /// Why the account is disabled: one line of at most 200 characters. The user sees it after a login with correct credentials.
+    reason: Option<String>,
 }
 
 /// A page of accounts.
@@ -164,6 +166,9 @@ pub(super) struct Account {
     source: Option<String>,
     /// Whether the user can log in, or why not.
     state: AccountState,
+    /// Why an administrator has disabled the account. Omitted if there is no reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
     /// The last known login, in seconds since 1970.
     last_login: Option<u64>,
     contacts: u64,
@@ -367,6 +372,7 @@ pub(super) async fn show(
     let found = system.providers().uncached(&jid).await?.unwrap_or_default();
     account["enabled"] = (!found.disabled).into();
     account["state"] = json!(AccountState::of(&found));
+    account["reason"] = json!(found.reason);
     account["source"] = json!(found.external.map(|external| external.source));
     account["last_login"] = logins::last(&system, &[jid.to_string()]).await.pop().flatten().into();
     if details.archive.unwrap_or(true) {
@@ -413,12 +419,34 @@ pub(super) async fn change(
     let state = change.enabled.map(|enabled| if enabled { "enable" } else { "disable" });
     let parts = [change.password.as_ref().map(|_| "set password"), state];
     caller.record_change(Vec::from_iter(parts.into_iter().flatten()).join(", "));
+    let reason = parse_reason(change.reason.clone(), change.enabled == Some(false))?;
+
     if let Some(password) = &change.password {
         users.set_password(&jid, password).await?;
     }
-    if let Some(enabled) = change.enabled {
-        users.set_enabled(&jid, enabled).await?;
+    match change.enabled {
+        Some(true) => drop(users.enable(&jid).await?),
+        Some(false) => drop(users.disable(&jid, reason).await?),
+        None => {}
     }
+    Ok(Json(Done {}))
+}
+
+/// Checks the reason of a request. Only a request that disables an account or suspends a domain can have one.
+pub(super) fn parse_reason(
+    text: Option<String>,
+    is_suspension: bool,
+) -> Result<Option<SuspensionReason>, ApiError> {
+    if text.is_some() && !is_suspension {
+        return Err(ApiError::bad_request(
+            "a reason can only be given to disable an account or to suspend a domain",
+        ));
+    }
+    text.map(SuspensionReason::try_from).transpose().map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+pub(super) async fn revoke_access(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
+    users(&shared)?.1.revoke_access(&jid).await?;
     Ok(Json(Done {}))
 }
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
+use super::accounts::parse_reason;
 use super::caller::Caller;
 use super::certificates::DomainCertificate;
 use super::connections::Cursor;
@@ -73,6 +74,9 @@ pub struct DomainDetails {
     pub title: String,
     /// `active`, `suspended` or `removing`.
     pub state: String,
+    /// Why the domain is suspended. Omitted if there is no reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// `file` or `store`.
     pub source: String,
     /// The addresses of its rooms, its publish-subscribe service and its file service.
@@ -115,6 +119,12 @@ pub(super) struct Confirmation {
     /// The name of the domain again. It confirms that all its data is erased.
     #[serde(default)]
     confirm: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+pub(super) struct Suspension {
+    /// Why the domain is suspended: one line of at most 200 characters. Its users see it after a login with correct credentials.
+    reason: Option<String>,
 }
 
 impl From<DomainError> for ApiError {
@@ -214,6 +224,7 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
         settings: without_secrets(&settings.into(), false),
         secrets: record.secrets.keys().cloned().collect(),
         problem: stored.problem(&name),
+        reason: record.reason.as_ref().map(ToString::to_string),
         name,
         title,
         state,
@@ -301,6 +312,7 @@ pub(super) async fn act(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     path: Path<(String, String)>,
+    suspension: Query<Suspension>,
 ) -> ApiResult {
     require_all_scopes(&caller, &shared)?;
     let state = match path.1.as_str() {
@@ -308,7 +320,9 @@ pub(super) async fn act(
         "resume" => DomainState::Active,
         _ => return Err(ApiError::not_found("the action is either suspend or resume")),
     };
-    admin(&shared)?.set_state(&normal_name(&path.0)?, state, caller.draft()).await?;
+    let reason = parse_reason(suspension.into_inner().reason, state == DomainState::Suspended)?;
+
+    admin(&shared)?.set_state(&normal_name(&path.0)?, state, reason, caller.draft()).await?;
     Ok(Json(Done {}))
 }
 
@@ -325,6 +339,6 @@ pub(super) async fn remove(
             format!("this erases all accounts, rooms and files of {name}; confirm it with ?confirm={name}");
         return Err(ApiError::bad_request(why));
     }
-    admin(&shared)?.set_state(&name, DomainState::Removing, caller.draft()).await?;
+    admin(&shared)?.set_state(&name, DomainState::Removing, None, caller.draft()).await?;
     Ok(WithStatus(Done {}))
 }

@@ -298,10 +298,12 @@ static OPERATIONS: &[Operation] = operations! {
     post "/accounts/link" by_handler(Scope::Accounts) => link::link;
     /// One account with its clients and devices.
     get "/accounts/{jid}" by_path(Scope::Read) => accounts::show;
-    /// Sets the password of an account, disables it or enables it. A new password or disabling ends its sessions.
+    /// Sets the password of an account, disables it or enables it. A new password revokes all access. Disabling ends the sessions, and keeps the credentials.
     patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
     /// Deletes an account with all its data, and ends its sessions.
     delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
+    /// Ends all sessions of an account, and erases its device passwords, login tokens, push registrations and open invitations. The password stays.
+    delete "/accounts/{jid}/access" by_path(Scope::Accounts) => accounts::revoke_access;
     /// Creates a link at which the user chooses a new password. It works once, for 24 hours, and replaces an earlier link.
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
     /// Removes the TOTP secret of an administrator, and ends its sessions of the dashboard. Its next login enrols again.

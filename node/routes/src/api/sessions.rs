@@ -197,7 +197,8 @@ pub(crate) async fn end_session(shared: &Shared, session: &SessionToken) -> Resu
     Ok(())
 }
 
-/// Checks a password within the rate limits. Only the login history gets the reason of a failure.
+/// Checks a password within the rate limits. Only the login history gets the cause of a failure.
+/// A user with the correct password learns why the account or the domain has no access.
 pub(crate) async fn authenticate(
     system: &System,
     attempt: &LoginAttempt<'_>,
@@ -205,7 +206,10 @@ pub(crate) async fn authenticate(
     site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
-    require_active(&system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
+    let domain = account.domain().as_str();
+    if let Some(text) = system.options().refusal_before_login(domain) {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, text));
+    }
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
     let source = muster_actors::LoginSource::new(peer, site);
     let secret = muster_actors::Secret::Password(account.clone());
@@ -213,7 +217,7 @@ pub(crate) async fn authenticate(
         record(RATE_LIMITED, false);
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
-    let share = ShareKey::of_network(account.domain().as_str(), peer);
+    let share = ShareKey::of_network(domain, peer);
     let checked = system.accounts().log_in(account, password, system.iterations(), share).await;
     if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason, .. }) = &checked {
         record(reason, false);
@@ -221,12 +225,18 @@ pub(crate) async fn authenticate(
         let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
-    let result = checked
-        .and_then(|found| if found.disabled { Err(Failure::AccountDisabled.into()) } else { Ok(found) });
+    let result = checked.and_then(|found| {
+        match found.explanation().or_else(|| system.options().explanation(domain)) {
+            Some(explanation) => Err(Refusal::explained(explanation)),
+            None => Ok(found),
+        }
+    });
     audit!(system.options(), site, "password", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
     let credentials = result.map_err(|refusal| {
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
-        wrong_credentials()
+        counted.is_failure &= refusal.explanation.is_none();
+        let text = refusal.explanation.or_else(|| system.options().unavailability(domain));
+        text.map_or_else(wrong_credentials, |text| ApiError::new(StatusCode::FORBIDDEN, text))
     })?;
     counted.is_failure = false;
     system.login_succeeded(source, account);

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jid::BareJid;
 use muster_actors::tasks::{Next, Singleton};
 use muster_actors::{AccountService, AccountSource, System};
-use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, Outcome, mirror};
 use muster_proto::audit;
 use muster_proto::sasl::Refusal;
 use muster_proto::store::FieldRange;
@@ -85,7 +86,7 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
         if source.has_user(&address).await? {
             continue;
         }
-        let outcome = Operation::SetEnabled(false).run(host, &address).await;
+        let outcome = cancel(host, &address).await;
         let confirmed = outcome.is_ok();
         audit!(host.options(), None, audit::SERVER, account = %address, confirmed, "disabling of a cancelled customer");
         if let Err(AccountError::Store(error)) = outcome {
@@ -95,11 +96,20 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
     Ok(())
 }
 
+/// Revokes all access, because the service can give the name to another customer. Then disables the account.
+/// The next pass skips a disabled account, so that step comes last.
+async fn cancel(host: &AccountService, address: &BareJid) -> Outcome {
+    match Operation::RevokeAccess.run(host, address).await {
+        // The store has recorded an unconfirmed revocation.
+        Ok(()) | Err(AccountError::Unconfirmed) => Operation::Disable(None).run(host, address).await,
+        Err(error) => Err(error),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use jid::BareJid;
     use muster_actors::ShareKey;
     use muster_actors::storage::Memory;
     use muster_proto::sasl::{External, Source};

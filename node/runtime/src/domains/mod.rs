@@ -14,7 +14,7 @@ use std::time::Duration;
 use muster_actors::storage::{Batch, Storage};
 use muster_actors::tasks::Next;
 use muster_actors::{AccountProviders, AccountService, FairSemaphore, System};
-use muster_proto::accounts::{AccountError, with_lock};
+use muster_proto::accounts::{AccountError, SuspensionReason, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::revisions::Revision;
@@ -109,6 +109,7 @@ pub async fn set_state_in_store(
     host: &AccountService,
     name: &str,
     state: DomainState,
+    reason: Option<SuspensionReason>,
 ) -> Result<(), AccountError> {
     let storage = host.providers.storage();
     if read_site_table(storage).await?.is_some_and(|table| table.me != SiteId::PRIMARY) {
@@ -118,7 +119,8 @@ pub async fn set_state_in_store(
         let mut all = record::read(storage, None).await?;
         let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
         let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
-        let new = DomainRecord { state, ..old.clone().ok_or_else(|| AccountError::Domain(unknown()))? };
+        let new =
+            DomainRecord { state, reason, ..old.clone().ok_or_else(|| AccountError::Domain(unknown()))? };
         let mut draft = Revision::by(&crate::author::of_command());
         let mut writes = revisions::writes(host, name, &mut draft, [old.as_ref(), Some(&new)]).await?;
         writes.extend(all.position.writes(name, Some(&new))?);
@@ -134,7 +136,11 @@ fn is_configured(config: &Config, name: &str) -> bool {
 }
 
 fn options(config: &Config, name: &str, record: &DomainRecord) -> Result<Domain, String> {
-    Ok(Domain { state: record.state, ..config.stored_domain(name, &record.settings)? })
+    Ok(Domain {
+        state: record.state,
+        reason: record.reason.clone(),
+        ..config.stored_domain(name, &record.settings)?
+    })
 }
 
 /// The state of a domain that this node cannot serve.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_actors::storage::Storage;
+use muster_proto::accounts::SuspensionReason;
 use muster_proto::domains::{DOMAIN_CHANGES, DOMAINS, DomainState, changed_names};
 use muster_proto::store::{CLUSTER, Codec, Page, StoreError, Write};
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ pub struct DomainRecord {
     pub created: u64,
     /// Whether the domain is served.
     pub state: DomainState,
+    /// Why an administrator has suspended the domain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<SuspensionReason>,
     /// The keys of a `[[domain]]`, without the name, the secrets and the certificate.
     pub settings: Map<String, Value>,
     /// The secrets of the sources of accounts, by source and key, such as `ldap.password`.

@@ -15,6 +15,7 @@ use muster_config::{HIDDEN, without_secrets};
 /// The tables whose entries have secrets. The names of all their entries differ.
 pub const WITH_SECRETS: [&str; 2] = ["accounts", "push"];
 const STATE: &str = "state";
+const REASON: &str = "reason";
 
 impl DomainRecord {
     /// A table and its secrets are one value. So an undo never sends a secret to an address of another revision.
@@ -32,16 +33,25 @@ impl DomainRecord {
         let certificate =
             self.uploaded.clone().map(|it| (CERTIFICATE.into(), Stored::Sealed(it, HIDDEN.into())));
         let state = (STATE.into(), Stored::Plain(json!(self.state)));
-        self.settings.iter().map(setting).chain(certificate).chain([state]).collect()
+        let reason = self.reason.as_ref().map(|reason| (REASON.into(), Stored::Plain(json!(reason))));
+        self.settings.iter().map(setting).chain(certificate).chain([state]).chain(reason).collect()
     }
 
     /// The record after the draft of an undo. The error is for administrators.
     pub fn reverted(self, draft: &Revision) -> Result<Self, String> {
         let mut values = draft.applied_to(self.snapshot())?;
         let state = values.remove(STATE).and_then(|state| serde_json::from_value(state.shown()).ok());
-        let state = state.ok_or("an undo erases no data; remove the domain with `muster domain remove`, or name an earlier revision")?;
-        let mut new =
-            Self { state, settings: Default::default(), secrets: BTreeMap::new(), uploaded: None, ..self };
+        let state: DomainState = state.ok_or("an undo erases no data; remove the domain with `muster domain remove`, or name an earlier revision")?;
+        let reason = values.remove(REASON).and_then(|reason| serde_json::from_value(reason.shown()).ok());
+        let reason = reason.filter(|_| state == DomainState::Suspended);
+        let mut new = Self {
+            state,
+            reason,
+            settings: Default::default(),
+            secrets: BTreeMap::new(),
+            uploaded: None,
+            ..self
+        };
         for (key, value) in values {
             match value {
                 Stored::Plain(value) => drop(new.settings.insert(key, value)),

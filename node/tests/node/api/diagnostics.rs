@@ -126,7 +126,7 @@ impl Api {
         client
     }
 
-    fn component(&self) -> Client {
+    pub(super) fn component(&self) -> Client {
         let address = self.running.as_ref().unwrap().addresses(Kind::Component)[0];
         let mut component = Client::component(address, COMPONENT, &PASSWORD.repeat(4));
         component.until("<handshake");
@@ -161,7 +161,7 @@ impl Api {
         Reader { path: format!("/traces/{}", trace["id"].as_str().unwrap()), ..Reader::default() }
     }
 
-    fn owner(&self, jid: &str) -> String {
+    pub(super) fn owner(&self, jid: &str) -> String {
         let system = self.running.as_ref().unwrap().system().unwrap();
         system.ring(&jid::Jid::new(jid).unwrap()).owner.unwrap()
     }

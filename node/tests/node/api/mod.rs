@@ -19,6 +19,7 @@ mod roles;
 mod rules;
 mod settings;
 mod sites;
+mod suspension;
 mod tasks;
 mod tenants;
 mod tickets;

@@ -54,6 +54,7 @@ const CHANGES: &[&str] = &[
     "POST /accounts/{jid}/password-link",
     "DELETE /accounts/{jid}/archive",
     "DELETE /accounts/{jid}/totp",
+    "DELETE /accounts/{jid}/access",
     "DELETE /accounts/{jid}/sessions",
     "DELETE /accounts/{jid}/sessions/{resource}",
     "PUT /accounts/{jid}/roster/{contact} {}",

@@ -1,5 +1,7 @@
 //! Logins with a JWT and at the manual's example of an account service, and device passwords from the account page.
 
+mod suspension;
+
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 

@@ -150,7 +150,7 @@ fn an_invited_user_joins_the_groups_that_grant_no_role() {
 #[test]
 fn a_new_password_restores_no_removed_or_disabled_account() {
     for delay in 0..10 {
-        for operation in [Operation::Remove, Operation::SetEnabled(false)] {
+        for operation in [Operation::Remove, Operation::Disable(None)] {
             let mut world = crate::testing::new_world();
             world.account(JULIET);
             let (host, juliet) = (world.host(), jid(JULIET));
@@ -174,7 +174,7 @@ fn device(world: &mut World, name: &str) -> Client {
 fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() {
     let one =
         Operation::RevokeDevice { client: "c".into(), device: "phone".into(), credential: String::new() };
-    let cases = [(Operation::SetPassword(keys("new"), None), 0), (Operation::SetEnabled(false), 0), (one, 2)];
+    let cases = [(Operation::SetPassword(keys("new"), None), 0), (Operation::RevokeAccess, 0), (one, 2)];
     for ((operation, kept), is_overloaded) in cases.iter().flat_map(|case| [(case, false), (case, true)]) {
         let mut world = crate::testing::new_world();
         let [phone, desk] = ["phone", "desk"].map(|name| device(&mut world, name));
@@ -188,6 +188,47 @@ fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() 
         assert_eq!((world.ended(desk).is_none(), traces(&world, "desk").len()), (*kept > 0, *kept));
         assert!(!world.store.has(REVOCATIONS.name, "capulet.lit"));
     }
+}
+
+#[test]
+fn disabling_ends_the_sessions_and_erases_nothing_also_after_a_refused_order() {
+    for is_overloaded in [false, true] {
+        let mut world = crate::testing::new_world();
+        let phone = device(&mut world, "phone");
+
+        for (operation, is_disabled) in [(Operation::Disable(None), true), (Operation::Enable, false)] {
+            let mut host = world.host();
+            host.is_overloaded = is_overloaded;
+            finish(operation.run(&host, &jid(JULIET))).unwrap();
+            assert_eq!(world.store.has(STATE_CHANGES.name, "capulet.lit"), is_overloaded);
+            finish(resume(&world.host(), "capulet.lit")).unwrap();
+
+            assert!(world.ended(phone).is_some() && traces(&world, "phone").len() == 2);
+            assert_eq!(world.session(JULIET).unwrap().is_disabled(), is_disabled);
+            assert!(!world.store.has(STATE_CHANGES.name, "capulet.lit"));
+        }
+    }
+}
+
+#[test]
+fn a_session_entity_that_loads_a_disabled_account_knows_its_state() {
+    let mut world = crate::testing::new_world();
+    world.account(JULIET);
+    let json = world.store.select(stored::CREDENTIALS.raw().get(JULIET));
+    world.store.write(&stored::writes(&jid(JULIET), Change::Disable(None), json).unwrap()).unwrap();
+
+    let romeo = world.enter(&format!("{ROMEO}/orchard"));
+    world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>Hist!</body></message>"));
+    assert!(world.session(JULIET).unwrap().is_disabled());
+}
+
+#[test]
+fn a_user_whom_the_source_has_disabled_stays_bound_to_the_subject() {
+    let active = External::new(Source::Ldap, "1");
+    let disabled = External { state: muster_proto::sasl::ExternalState::Disabled, ..active.clone() };
+    let bound = Credentials { subject: Some("first".into()), ..Credentials::default() }.mirroring(&active);
+
+    assert_eq!(bound.mirroring(&disabled).mirroring(&active), bound);
 }
 
 #[test]

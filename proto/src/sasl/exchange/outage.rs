@@ -11,8 +11,9 @@ impl Exchange {
             State::SourceKeys { hash, .. } => Some(WantedVerifier::Scram(*hash)),
             _ => self.verifier.take().map(WantedVerifier::Password),
         };
-        let can_resume =
-            refusal.failure == Failure::TemporaryAuthFailure && self.is_external && !self.is_disabled;
+        let can_resume = refusal.failure == Failure::TemporaryAuthFailure
+            && self.is_external
+            && self.explanation.is_none();
         match (self.account.clone(), wanted) {
             (Some(account), Some(wanted)) if can_resume => {
                 (self.state, self.outage) = (state, Some(refusal));

@@ -10,7 +10,7 @@ use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::sabotage;
 use muster_backoff::Backoff;
 use muster_cluster::{Slot, simulation};
-use muster_proto::accounts::REVOCATIONS;
+use muster_proto::accounts::{REVOCATIONS, STATE_CHANGES};
 use muster_proto::machine::Order;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
@@ -260,12 +260,15 @@ impl Homes {
         if !sabotage::is_on(sabotage::SITE_MOVE_NO_MARKERS) {
             self.drain_logs(entry).await?;
         }
-        // A session confirms a revocation in the store of its own site.
+        // A session confirms a revocation or a change of state in the store of its own site.
         let (address, domain) = (entry.address.as_str(), entry.address.domain().as_str());
         let range = FieldRange { prefix: address.to_owned(), after: String::new(), limit: 64 };
-        let names = REVOCATIONS.names(domain, range).read(&*self.storage).await?;
+        let mut names = REVOCATIONS.names(domain, range.clone()).read(&*self.storage).await?;
+        names.extend(STATE_CHANGES.names(domain, range).read(&*self.storage).await?);
         match names.iter().any(|name| name.split('/').next() == Some(address)) {
-            true => Err(HomeError::busy("The sessions of the account must first confirm a revocation.")),
+            true => {
+                Err(HomeError::busy("The sessions of the account must first confirm a change of access."))
+            }
             false => Ok(()),
         }
     }

@@ -85,7 +85,7 @@ fn a_user_who_leaves_loses_sessions_and_tokens_and_returns_with_the_data() {
         assert!(!company.world.store.has(TOKENS.name, "juliet@capulet.lit"));
         assert!(!finds_juliet(&mut company, "name") && !finds_juliet(&mut company, "jul"));
         assert_eq!(company.members("verona"), "romeo");
-        let enabled = company.world.operate(&address("juliet"), Operation::SetEnabled(true));
+        let enabled = company.world.operate(&address("juliet"), Operation::Enable);
         assert_eq!(enabled, Err(AccountError::DisabledBySource));
 
         company.server.users.extend(entry);
@@ -111,18 +111,18 @@ fn a_new_password_ends_the_sessions_once() {
 #[test]
 fn the_directory_does_not_undo_the_disabling_by_an_administrator() {
     let mut company = Company::of(0);
-    company.world.operate(&address("romeo"), Operation::SetEnabled(false)).unwrap();
+    company.world.operate(&address("romeo"), Operation::Disable(None)).unwrap();
     for is_disabled in [true, false] {
         ["romeo", "juliet"]
             .into_iter()
             .for_each(|name| company.change(name, |user| user.is_disabled = is_disabled));
         company.pass();
         if is_disabled {
-            company.world.operate(&address("juliet"), Operation::SetEnabled(false)).unwrap();
+            company.world.operate(&address("juliet"), Operation::Disable(None)).unwrap();
         }
     }
     assert!(!company.has_access("romeo") && !company.has_access("juliet"));
-    company.world.operate(&address("juliet"), Operation::SetEnabled(true)).unwrap();
+    company.world.operate(&address("juliet"), Operation::Enable).unwrap();
     assert!(company.has_access("juliet"));
 }
 

@@ -244,8 +244,12 @@ pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
         .for_each(|number| outbox::send(cx, number, &[], None));
 }
 
-/// Writes the event `push_needed`, if a program gets it. `client` is a resource.
+/// Writes the event `push_needed`, if a program gets it and the account is enabled. `client` is a resource.
 pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
+    if cx.session.is_disabled() {
+        return;
+    }
+
     let (Alert { kind, from, id, count, author, .. }, options) = (alert, cx.step.env.options);
     events::emit(cx, EventKind::PushNeeded, || {
         let mut details = json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count });

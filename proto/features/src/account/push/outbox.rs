@@ -256,7 +256,8 @@ fn summary(messages: u32) -> Element {
 
 /// §7.
 fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notification) {
-    if cx.step.options.unavailability(cx.session.address.domain().as_str()).is_some() {
+    let is_suspended = cx.step.options.unavailability(cx.session.address.domain().as_str()).is_some();
+    if is_suspended || cx.session.is_disabled() {
         return cancel(cx, target.number);
     }
     let request = cx.step.random;

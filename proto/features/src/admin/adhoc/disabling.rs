@@ -28,7 +28,7 @@ impl<M: Responder> Command<M> for DisableUser {
         if accounts.contains(cx.session.address()) {
             return Err(bad_request("bad-payload").text("You cannot disable the account that you are using."));
         }
-        sequence::run(Operation::SetEnabled(false), accounts, "The accounts were disabled.", call, cx.step);
+        sequence::run(Operation::Disable(None), accounts, "The accounts were disabled.", call, cx.step);
         Ok(())
     }
 }
@@ -41,7 +41,7 @@ impl<M: Responder> Command<M> for EnableUser {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
-        sequence::run(Operation::SetEnabled(true), accounts, "The accounts were enabled.", call, cx.step);
+        sequence::run(Operation::Enable, accounts, "The accounts were enabled.", call, cx.step);
         Ok(())
     }
 }
