@@ -195,6 +195,7 @@ fn disabling_ends_the_sessions_and_erases_nothing_also_after_a_refused_order() {
     for is_overloaded in [false, true] {
         let mut world = crate::testing::new_world();
         let phone = device(&mut world, "phone");
+        let romeo = world.enter(&format!("{ROMEO}/orchard"));
 
         for (operation, is_disabled) in [(Operation::Disable(None), true), (Operation::Enable, false)] {
             let mut host = world.host();
@@ -204,22 +205,14 @@ fn disabling_ends_the_sessions_and_erases_nothing_also_after_a_refused_order() {
             finish(resume(&world.host(), "capulet.lit")).unwrap();
 
             assert!(world.ended(phone).is_some() && traces(&world, "phone").len() == 2);
-            assert_eq!(world.session(JULIET).unwrap().is_disabled(), is_disabled);
             assert!(!world.store.has(STATE_CHANGES.name, "capulet.lit"));
+
+            // The message loads the session entity from the store.
+            assert!(world.session(JULIET).is_none());
+            world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>Hist!</body></message>"));
+            assert_eq!(world.outside.iter().any(|stanza| stanza.is_request()), !is_disabled);
         }
     }
-}
-
-#[test]
-fn a_session_entity_that_loads_a_disabled_account_knows_its_state() {
-    let mut world = crate::testing::new_world();
-    world.account(JULIET);
-    let json = world.store.select(stored::CREDENTIALS.raw().get(JULIET));
-    world.store.write(&stored::writes(&jid(JULIET), Change::Disable(None), json).unwrap()).unwrap();
-
-    let romeo = world.enter(&format!("{ROMEO}/orchard"));
-    world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>Hist!</body></message>"));
-    assert!(world.session(JULIET).unwrap().is_disabled());
 }
 
 #[test]
