@@ -63,6 +63,16 @@ for (const button of document.querySelectorAll("#first-steps button")) {
   button.onclick = () => document.querySelector(`#controlbox .dropdown-item.${button.dataset.entry}`)?.click();
 }
 
+/** Returns a function that takes the server's text for a failed login. The form shows that text in place of "wrong password". */
+function explainRefusals({ state }) {
+  let explanation;
+  state.connfeedback.on("change", (feedback) => {
+    if (feedback.get("connection_status") === converse.env.Strophe.Status.CONNECTING) explanation = undefined;
+    if (explanation) feedback.set({ message: explanation });
+  });
+  return (text) => (explanation = text);
+}
+
 converse.plugins.add("muster", {
   initialize() {
     const { api } = this._converse;
@@ -71,9 +81,8 @@ converse.plugins.add("muster", {
       inbound,
       outbound,
       onInterrupted: (is) => notice(is ? "Reconnecting. Your messages will be sent afterwards." : ""),
-      onRefused: notice,
+      onRefused: explainRefusals(this._converse),
     });
-    api.listen.on("connected", () => notice(""));
     correct(this._converse, hasOmemo);
     watchSso(this._converse);
     if (settings.sites) markWaitingMessages(this._converse, [...settings.domains, settings.rooms]);

@@ -45,7 +45,7 @@ function backOff() {
 /**
  * Makes Converse.js use this socket. `others` are the WebSockets of other nodes. `inbound` and `outbound` rewrite the text of stanzas.
  * `onInterrupted` gets true when the connection is lost, and false when the interruption ends.
- * `onRefused` gets the text with which the server refuses a disabled account or a suspended domain. Converse.js does not show it.
+ * `onRefused` follows each failed login. It gets the text of the server if the account is disabled or the domain is suspended.
  */
 export function installSocket(api, { others, ...hooks }) {
   const own = `${location.protocol === "https:" ? "wss" : "ws"}://${location.host}/xmpp-websocket`;
@@ -187,8 +187,7 @@ class ResumingSocket {
       if (isError && this.#resumptionId && element.querySelector(TEMPORARY)) return this.#lost();
       if (isError && element.querySelector(TEMPORARY)) failures += 1;
       if (isError || element.localName === "close") this.#abandon();
-      const refusal = element.querySelector("account-disabled ~ text, policy-violation ~ text");
-      if (refusal) this.#hooks.onRefused(refusal.textContent);
+      if (element.localName === "failure") this.#hooks.onRefused(element.querySelector("account-disabled ~ text")?.textContent);
     }
     this.onmessage?.({ data: this.#hooks.inbound(xml) });
   }
