@@ -66,6 +66,16 @@ for (const button of document.querySelectorAll("#first-steps button")) {
   button.onclick = () => document.querySelector(`#controlbox .dropdown-item.${button.dataset.entry}`)?.click();
 }
 
+/** Returns a function that takes the server's text for a failed login. The form shows that text in place of "wrong password". */
+function explainRefusals({ state }) {
+  let explanation;
+  state.connfeedback.on("change", (feedback) => {
+    if (feedback.get("connection_status") === converse.env.Strophe.Status.CONNECTING) explanation = undefined;
+    if (explanation) feedback.set({ message: explanation });
+  });
+  return (text) => (explanation = text);
+}
+
 converse.plugins.add("muster", {
   initialize() {
     const { api } = this._converse;
@@ -75,6 +85,7 @@ converse.plugins.add("muster", {
       outbound,
       lossText: text("The connection was lost. This message may not have arrived."),
       onInterrupted: (is) => notice(is ? text("Reconnecting. Your messages will be sent afterwards.") : ""),
+      onRefused: explainRefusals(this._converse),
     });
     correct(this._converse, hasOmemo);
     watchSso(this._converse);

@@ -24,6 +24,7 @@ mod rules;
 mod scopes;
 mod settings;
 mod sites;
+mod suspension;
 mod tasks;
 mod tenants;
 mod tickets;
