@@ -192,7 +192,9 @@ fn without_archives_only_the_queues_know_a_message() {
     assert!(has_note(&page, "is full now") && has_note(&page, "does not archive"), "{page}");
 
     juliet.say(&format!("<a xmlns='{}' h='1'/>", ns::SM));
-    api.bind(ROMEO, "orchard").ask("<presence/>", &["id='a'"]);
+    // Romeo stays connected. The message would wait again if he left before his connection has reported it as written.
+    let mut romeo = api.bind(ROMEO, "orchard");
+    romeo.ask("<presence/>", &["id='a'"]);
     api.expect_status(JULIET, ROMEO, &[]);
 }
 
