@@ -12,11 +12,11 @@ import { ago, count, date, plural } from "./words.js";
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
 
 const SOURCES = { local: "Local", ldap: "LDAP", oidc: "OpenID", jwt: "JWT", http: "Login service" };
-const STATES = { active: "active", pending: "awaits first login", disabled: "disabled", disabled_in_source: "disabled in source", removed_from_source: "removed from source" };
+const STATES = { active: "active", pending: "awaits first login", disabled: "disabled", disabled_in_source: "disabled in source", removed_from_source: "removed from source", domain_suspended: "domain suspended" };
 const SUBJECT = { label: "Id of the user in the source", name: "subject", spellcheck: "false" };
 
 const sourceOf = ({ source }) => SOURCES[source ?? "local"] ?? source;
-const stateOf = ({ state, enabled }) => h("span", { class: `state ${!enabled ? "down" : state === "pending" ? "unknown" : ""}` }, STATES[state] ?? state);
+const stateOf = ({ state, enabled }) => h("span", { class: `state ${!enabled || state === "domain_suspended" ? "down" : state === "pending" ? "unknown" : ""}` }, STATES[state] ?? state);
 const lastLogin = ({ last_login: time }) => (time ? h("span", { title: date(time) }, ago(time)) : h("span", { class: "soft" }, "none recorded"));
 
 /** Only a local account has a password, and only another one has an id in its source. */

@@ -152,6 +152,10 @@ fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit
 async fn authorize(caller: &Caller, permission: Permission, request: &HttpRequest) -> Result<(), ApiError> {
     let lacks_all = permission.is_for_full_tokens() && caller.is_limited_token();
     if lacks_all || !caller.has_required_scope() {
+        if let Some(suspension) = caller.own_suspension() {
+            return Err(caller.forbidden(&suspension));
+        }
+
         let names = match caller.session() {
             Some(_) => Vec::from_iter(permission.account_scopes().into_iter().map(Scope::name)),
             None => permission.token_scope_names(),

@@ -121,6 +121,7 @@ struct ListedAccount {
 }
 
 /// `pending`: the first user whom the source gives this name gets the account. `disabled`: by an administrator.
+/// `domain_suspended`: the account is enabled, but its domain refuses all logins.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum AccountState {
@@ -129,14 +130,18 @@ enum AccountState {
     Disabled,
     DisabledInSource,
     RemovedFromSource,
+    DomainSuspended,
 }
 
 impl AccountState {
-    fn of(account: &Credentials) -> Self {
+    fn of(account: &Credentials, jid: &str, system: &System) -> Self {
+        let domain = jid.rsplit('@').next().unwrap_or_default();
+
         match &account.external {
             Some(user) if user.state == ExternalState::Disabled => Self::DisabledInSource,
             Some(user) if user.state == ExternalState::Removed => Self::RemovedFromSource,
             _ if account.disabled => Self::Disabled,
+            _ if system.options().unavailability(domain).is_some() => Self::DomainSuspended,
             Some(user) if user.is_unclaimed() => Self::Pending,
             _ => Self::Active,
         }
@@ -262,7 +267,7 @@ pub(super) async fn list(
             None => None,
         };
         let (site, enabled, state) =
-            (own_name(&system.options()), !account.disabled, AccountState::of(&account));
+            (own_name(&system.options()), !account.disabled, AccountState::of(&account, &jid, &system));
         let source = account.external.map(|user| user.source);
         Ok::<_, ApiError>(ListedAccount { jid, site, enabled, source, state, last_login, messages })
     };
@@ -371,7 +376,7 @@ pub(super) async fn show(
     account["site"] = own_name(&system.options()).into();
     let found = system.providers().uncached(&jid).await?.unwrap_or_default();
     account["enabled"] = (!found.disabled).into();
-    account["state"] = json!(AccountState::of(&found));
+    account["state"] = json!(AccountState::of(&found, jid.as_str(), &system));
     account["reason"] = json!(found.reason);
     account["source"] = json!(found.external.map(|external| external.source));
     account["last_login"] = logins::last(&system, &[jid.to_string()]).await.pop().flatten().into();

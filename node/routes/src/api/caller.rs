@@ -200,6 +200,13 @@ impl Caller {
         Revision { is_tenant, ..Revision::by(self.name()) }
     }
 
+    /// Why the domain of the caller's account or token is inactive. Such a caller has no rights.
+    pub(super) fn own_suspension(&self) -> Option<String> {
+        let domain =
+            self.session().map(|session| session.account.domain().as_str()).or(self.token_domain())?;
+        self.options.explanation(domain)
+    }
+
     /// Whether the caller is a token that lacks a scope.
     pub(super) fn is_limited_token(&self) -> bool {
         matches!(&self.credential, Credential::Token { scopes, .. } if Scope::ALL.iter().any(|it| !scopes.contains(it)))
@@ -260,7 +267,7 @@ impl Caller {
             Target::Domain(name) => format!("it is for administrators of {name}"),
             Target::Address(address) => {
                 self.require(Target::Domain(address.domain().as_str()))?;
-                let suspension = self.options.unavailability(address.domain().as_str());
+                let suspension = self.options.explanation(address.domain().as_str());
                 suspension.unwrap_or_else(|| {
                     format!("{address} has more rights; ask an administrator of the cluster")
                 })

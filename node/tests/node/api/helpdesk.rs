@@ -154,3 +154,17 @@ fn nobody_gains_the_rights_of_a_helpdesk_through_its_accounts_or_groups() {
     assert_eq!(set_password(&boss, USER), 403);
     assert_eq!(api.send(&api.token_with("domains"), "POST /domains/a.test/suspend {}").0, 403);
 }
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn the_helpdesk_learns_that_a_domain_is_suspended_and_why() {
+    let api = start();
+    let desk = api.log_in(DESK);
+    assert_eq!(api.send(&api.operator(), "POST /domains/a.test/suspend?reason=Unpaid {}").0, 200);
+
+    let listed = api.send(&desk, &format!("GET /accounts?domain={DOMAIN}")).1;
+    assert_eq!(listed["accounts"][0]["state"], "domain_suspended", "{listed}");
+
+    let Answer(status, refusal, _) = api.send(&desk, &format!("GET /accounts/{USER}"));
+    assert!(status == 403 && refusal.to_string().contains("Unpaid"), "{status} {refusal}");
+}
