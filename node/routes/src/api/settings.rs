@@ -186,6 +186,11 @@ pub(super) async fn create_token(
             "there is no domain {unknown:?}: see `muster domain list`"
         )));
     }
+    if domain.is_some() && granted.iter().all(|scope| matches!(scope, Scope::Nodes | Scope::Domains)) {
+        return Err(ApiError::bad_request(
+            "the scopes nodes and domains apply only to the whole cluster, so a token of one domain could not use them",
+        ));
+    }
     // Such a token can fetch the keys of the cluster, which a password alone must not give.
     if caller.session().is_some()
         && domain.is_none()
