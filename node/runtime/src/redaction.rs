@@ -79,6 +79,7 @@ const PHRASES: &[&str] = &[
     "lost acknowledged writes",
     "messages are refused",
     "missing, busy or failing",
+    "no certificate names",
     "overloaded",
     "quota of memory",
     "the changes in the node's file are not applied",
