@@ -121,6 +121,11 @@ impl Language {
         if self.0.errors.is_empty() {
             return escaped(&text);
         }
+        // The reason of a suspension is the administrator's own text.
+        if let Some((state, reason)) = text.split_once(" Reason: ") {
+            let reason = self.format("Reason: {reason}", &[("reason", &escaped(reason))]);
+            return format!("{} {reason}", self.error(state));
+        }
 
         let (mut parts, mut is_known) = (Vec::new(), false);
         for sentence in text.splitn(SENTENCES_MAX, ". ") {
