@@ -1,5 +1,6 @@
 //! Administrative operations and the state of the dashboard. The HTTP API and the command line both call them.
 
+pub mod account_rates;
 pub mod archives;
 pub mod backup;
 pub mod cluster_settings;

@@ -1,4 +1,4 @@
-//! The operations that users perform on their own accounts: a change of the password, and the export of their data.
+//! The change of the password that users perform on their own accounts.
 
 use std::time::Duration;
 
@@ -10,43 +10,10 @@ use muster_proto::machine::Clocks;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
-use muster_proto::store::{Query, Reply, Store, StoreError, Write, table};
-use muster_proto::token_bucket::{Rate, TokenBucket};
+use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
-use serde::{Deserialize, Serialize};
 
 use super::users::Users;
-
-table! {
-    /// The recent exports that a user has begun on the account page.
-    EXPORTS: Document<Exports> = "own-exports", Codec::JSON,
-    owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip, backup: false;
-}
-
-/// The exports of one account: six at once, and then one in four hours.
-const EXPORT_RATE: Rate = Rate { tokens: 6, period: Duration::from_secs(24 * 3_600) };
-
-#[derive(Default, Serialize, Deserialize)]
-struct Exports {
-    /// Its time is the date, because the record outlasts the cluster time.
-    bucket: TokenBucket,
-    /// A random number of the last request. Without it, simultaneous requests would store equal values, and count once.
-    claim: u64,
-}
-
-/// Counts an export of an account, for all nodes. Returns `false` if the account is at its limit.
-///
-/// # Errors
-/// The store has failed.
-pub async fn count_export(host: &AccountService, account: &BareJid) -> Result<bool, StoreError> {
-    let (now, claim) = (Duration::from_millis(host.now().0), host.random());
-    let take = |old: Option<&Exports>| {
-        let mut bucket = old.map(|old| old.bucket).unwrap_or_default();
-        Ok::<_, StoreError>(bucket.take(1, &EXPORT_RATE, now).then_some(Exports { bucket, claim }))
-    };
-    let stored = EXPORTS.update(host, account.as_str(), take).await?;
-    Ok(stored.is_some_and(|stored| stored.claim == claim))
-}
 
 /// Whether the password of an account is set in this server, and not in a directory or at a login service.
 pub fn has_local_password(options: &Options, account: &BareJid, found: &Credentials) -> bool {

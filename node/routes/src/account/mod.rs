@@ -32,9 +32,9 @@ use super::password;
 use super::reply::session_of;
 use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
 use super::state::Shared;
-use muster_admin::own_account;
 use muster_admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use muster_admin::users::Users;
+use muster_admin::{account_rates, own_account};
 use muster_http::listener::{self, HttpListener};
 
 /// The path of the page.
@@ -291,7 +291,7 @@ impl Visit {
             }
             Action::Export { csrf } => {
                 let (token, _) = self.authorize(&csrf).await?;
-                if !own_account::count_export(&host, &token.account).await.map_err(store_failed)? {
+                if !account_rates::count_export(&host, &token.account).await.map_err(store_failed)? {
                     let text = "You have downloaded your data too often. Please try again in four hours.";
                     return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, text));
                 }

@@ -19,6 +19,7 @@ use super::accounts::users;
 use super::caller::Caller;
 use super::error::ApiError;
 use crate::state::Shared;
+use muster_admin::account_rates;
 use muster_admin::password_links::{self, PasswordLink, Recipient};
 
 /// A link that the webhooks have accepted.
@@ -65,6 +66,12 @@ pub(super) async fn send(
     let permit = shared.access.link_requests.try_acquire(account.domain().as_str().to_owned());
     let busy = "too many password links wait for a webhook; please try again later";
     let _permit = permit.ok_or_else(|| ApiError::new(StatusCode::TOO_MANY_REQUESTS, busy))?;
+
+    // Each link causes a mail or an SMS, and replaces the link that the user may be about to open.
+    if !account_rates::count_sent_link(&users.host, &account).await? {
+        let why = format!("too many links were sent to {account}; please try again in ten minutes");
+        return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
+    }
 
     let (issuer, token) = (caller.principal(), caller.issuing_token());
     let PasswordLink { url, expires } =

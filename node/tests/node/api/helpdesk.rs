@@ -112,6 +112,10 @@ fn only_the_webhook_gets_a_link_and_the_link_ends_with_the_role() {
 
     drop(webhook);
     assert_eq!(send_link(&api, &api.token_with("support"), USER).0, 503);
+
+    // Five links were sent or tried so far.
+    assert_eq!(send_link(&api, &api.operator(), USER).0, 503);
+    assert_eq!(send_link(&api, &api.operator(), USER).0, 429);
 }
 
 #[test]
