@@ -68,7 +68,7 @@ async fn crash_during(input: Option<Fingerprint>, directory: &Path, storage: &dy
     let process = start(directory, storage).await;
     std::mem::forget(process.record(input));
     drop(process.record(fingerprint("honest")));
-    process.refresh(storage, now()).await;
+    process.refresh(storage, now()).await.unwrap();
     let file = std::fs::File::options().write(true).open(directory.join("in-progress")).unwrap();
     file.write_all_at(&[6], 0).unwrap();
     start(directory, storage).await
