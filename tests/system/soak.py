@@ -28,7 +28,7 @@ ROWS = ' UNION ALL '.join([
     *(f"SELECT split_part(collection, '/', 1), count(*) FROM {table} GROUP BY 1" for table in ('documents', 'fields', 'entries')),
     *(f"SELECT '{table}', count(*) FROM {table}" for table in ('archives', 'archive_keys', 'marks', 'register'))])
 # Each visit adds to these tables. The audit log has its own limit, and a removed account leaves a hash (docs/privacy.md).
-GROWING = ('rows of audit-log', 'rows of tombstone')
+GROWING = ('rows of audit-log', 'rows of tombstone', 'rows of former-account')
 faults, done = [], threading.Event()
 
 

@@ -34,6 +34,11 @@ impl System {
         self.context.group_reloads.refresher.refresh(None).await
     }
 
+    /// Reads the stored settings of a domain soon. A domain that returns from a backup has some already.
+    pub fn reload_settings(&self, domain: &str) {
+        self.context.settings_outdated.request(Some(domain.to_owned()));
+    }
+
     /// The epoch of the view by which this node acts. It rises when a node joins or leaves.
     pub fn epoch(&self) -> Epoch {
         self.context.membership.epoch()

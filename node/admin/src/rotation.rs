@@ -204,7 +204,7 @@ async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, Accou
     outdated += muster_runtime::events::coverage::reseal(&*system.storage(), &system.options()).await?;
     outdated += acme::reseal(system).await?;
     outdated +=
-        super::totp::sealing_key(&system.options()).reseal_accounts(system, super::totp::TOTP).await?;
+        super::totp::sealing_key(&system.options()).reseal_accounts(system, muster_proto::accounts::records::TOTP).await?;
     outdated += SiteCredentials::reseal(system).await?;
     Ok(outdated)
 }

@@ -7,28 +7,23 @@ use std::time::Duration;
 use data_encoding::BASE32_NOPAD;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::records::DASHBOARD_SESSIONS;
+use muster_proto::accounts::records::{DASHBOARD_SESSIONS, TOTP};
 use muster_proto::machine::{Clocks, ClusterTime};
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
-use muster_proto::store::{Store, StoreError, Write, table};
+use muster_proto::store::{Store, StoreError, Write};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
 use super::users::{UserError, Users};
 use muster_runtime::sealing::SealingKey;
 
-table! {
-    /// The secret of an account for one-time codes, with the last used code. It is a sealed [`Record`].
-    pub(crate) TOTP: Document<Vec<u8>> = "totp", Codec::BYTES,
-    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail, flags: [Access];
-}
-
 /// The lifetime of a code, in seconds. The codes before and after the current one are accepted too (§5.2).
 const STEP_SECONDS: u64 = 30;
 /// The wrong codes for one account: five at once, and then one in five minutes.
 const FAILURES: Rate = Rate { tokens: 5, period: Duration::from_secs(25 * 60) };
 
+/// The value of [`TOTP`] before it is sealed.
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
     secret: [u8; 20],

@@ -9,6 +9,7 @@ mod creation;
 pub mod device_passwords;
 pub mod familiar_addresses;
 pub mod files;
+mod former;
 mod lock;
 pub mod mirror;
 mod provider;
@@ -17,6 +18,7 @@ pub mod records;
 pub mod references;
 pub mod registration;
 mod removal;
+pub mod restored_contacts;
 mod retirement;
 mod rights;
 pub mod single_sign_on;
@@ -29,6 +31,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::access::{REVOCATIONS, Revocation};
 pub use self::creation::{create_invited, invitation, register};
+pub use self::former::FormerAccount;
 pub(crate) use self::lock::Lock;
 pub use self::lock::{LOCK, with_lock};
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
@@ -337,5 +340,6 @@ pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), 
     access::resume(host, domain).await?;
     groups::resume(host, domain).await?;
     removal::resume(host, domain).await?;
+    restored_contacts::resume(host, domain).await?;
     files::delete_due(host, domain).await
 }

@@ -16,6 +16,9 @@ table! {
     /// The sessions of the dashboard, by a hash of the cookie. A new password, a change of state and the removal end them.
     pub DASHBOARD_SESSIONS: Map<str, Vec<u8>> = "dashboard-sessions", Codec::BYTES,
     owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip, flags: [Access];
+    /// The secret of an account for one-time codes, with the last used code. Only the node can unseal it.
+    pub TOTP: Document<Vec<u8>> = "totp", Codec::BYTES,
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail, flags: [Access];
 }
 
 /// Longest password that can be set, in bytes: it is hashed on every login.

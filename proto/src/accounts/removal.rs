@@ -45,7 +45,8 @@ fn record_write(address: &BareJid) -> Write {
     REMOVALS.table.name_set().set(address.domain().as_str(), address.as_str(), &())
 }
 
-fn tombstone(address: &BareJid) -> String {
+/// The owner of the records of a removed account. It does not show the address.
+pub(super) fn tombstone(address: &BareJid) -> String {
     URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(address.as_str().as_bytes()))
 }
 
@@ -88,8 +89,9 @@ pub(super) async fn record_and_close(
     if host.options().is_held(address) {
         return Err(AccountError::Held);
     }
-    // The record comes first, because a batch is atomic only within one slot.
-    host.write(vec![record_write(address)]).await?;
+    let former = super::former::record(host, address, found).await?;
+    // The records come first, because a batch is atomic only within one slot.
+    host.write(vec![record_write(address), former]).await?;
     let mut writes = records::closing_writes(address);
     writes.extend(mirror::change_notice(address, found.external.as_ref()));
     writes.extend(crate::events::account_change(host, address, Change::Remove));

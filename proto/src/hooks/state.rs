@@ -43,6 +43,9 @@ pub trait State:
     /// with a [`ClusterTime`] needs this.
     const IS_TRANSIENT: bool = false;
 
+    /// Whether the state returns with a single account or room from a backup. A state that describes sessions or devices must not.
+    const IS_RESTORED: bool = false;
+
     /// Applies a change. No other code changes the state.
     fn apply(&mut self, change: Self::Change);
 
@@ -55,6 +58,11 @@ pub trait State:
     /// The accounts to which the state gives a right, each with its reason in [`crate::accounts::references`].
     /// The new home of a moved address builds that index from them.
     fn references(&self) -> Vec<(BareJid, String)> {
+        Vec::new()
+    }
+
+    /// The changes that end the rights of an account in [`State::references`]. A restore applies them for accounts that are gone.
+    fn revocations(&self, _account: &BareJid) -> Vec<Self::Change> {
         Vec::new()
     }
 
@@ -187,7 +195,7 @@ impl States {
     }
 
     /// See [`State::references`].
-    pub(crate) fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
+    pub fn references(&self) -> impl Iterator<Item = (BareJid, String)> {
         self.0.iter().flat_map(|entry| match entry {
             Entry::Known(state) => state.references(),
             Entry::Unknown(..) => Vec::new(),
@@ -250,7 +258,7 @@ impl States {
     }
 
     /// Reads the fields of [`FEATURES`]. After an error, the states that are not damaged are still present.
-    pub(crate) fn restore(&mut self, owner: &str, fields: Vec<(String, Vec<u8>)>) -> Result<(), StoreError> {
+    pub fn restore(&mut self, owner: &str, fields: Vec<(String, Vec<u8>)>) -> Result<(), StoreError> {
         let mut result = Ok(());
         let mut report = |name: &str| {
             let error = FEATURES.report_damage(owner, name);
@@ -272,6 +280,20 @@ impl States {
     pub fn decodes(field: &str, json: &[u8]) -> bool {
         let states = Self::collect(&[(field.to_owned(), String::from_utf8_lossy(json).into_owned())]);
         !states.0.iter().any(Entry::is_damaged)
+    }
+
+    /// Whether a field of [`FEATURES`] belongs to a state with [`State::IS_RESTORED`].
+    pub fn is_restored(field: &str) -> bool {
+        kind_of_field(field).is_some_and(|kind| kind.is_restored)
+    }
+
+    /// Applies the [`State::revocations`] of an account to states that no machine holds.
+    pub fn revoke(&mut self, account: &BareJid) {
+        for entry in &mut self.0 {
+            if let Entry::Known(state) = entry {
+                state.revoke(account);
+            }
+        }
     }
 
     /// The write of the state with this name.
@@ -365,6 +387,7 @@ trait AnyState: Debug + Send + Sync {
     fn as_any(&self) -> &dyn Any;
     fn to_json(&self) -> String;
     fn references(&self) -> Vec<(BareJid, String)>;
+    fn revoke(&mut self, account: &BareJid);
     /// Applies the decoded change if there is one, and otherwise its JSON.
     fn apply_change(&mut self, json: &str, decoded: Decoded);
     fn is_default(&self) -> bool;
@@ -384,6 +407,12 @@ impl<S: State> AnyState for S {
 
     fn references(&self) -> Vec<(BareJid, String)> {
         State::references(self)
+    }
+
+    fn revoke(&mut self, account: &BareJid) {
+        for change in self.revocations(account) {
+            self.apply(change);
+        }
     }
 
     fn to_json(&self) -> String {
@@ -439,6 +468,7 @@ pub(crate) struct StateKind {
     from_fields: FromFields,
     damaged: Damaged,
     is_transient: bool,
+    is_restored: bool,
 }
 
 impl StateKind {
@@ -451,6 +481,7 @@ impl StateKind {
             from_fields: |fields| Some(Box::new(S::from_fields(fields)?)),
             damaged: S::DAMAGED,
             is_transient: S::IS_TRANSIENT,
+            is_restored: S::IS_RESTORED,
         }
     }
 }

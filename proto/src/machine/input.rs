@@ -137,6 +137,8 @@ pub enum Order {
     Partition(Box<crate::external::partition::PartitionMessage>),
     /// The account can have lost sessions: write their last events. See [`crate::events::sessions`].
     CheckSessions,
+    /// An account has returned from a backup: add it to the roster again.
+    RestoreContact(Box<crate::accounts::restored_contacts::RestoredContact>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

@@ -28,6 +28,7 @@ pub mod quota;
 pub mod remote;
 mod removal;
 pub mod requests;
+pub mod restore;
 mod rights;
 pub mod service;
 mod subscribe;

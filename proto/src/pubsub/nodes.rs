@@ -187,6 +187,7 @@ pub struct Change {
 impl State for Nodes {
     type Change = Change;
     const NAME: &'static str = "pubsub";
+    const IS_RESTORED: bool = true;
 
     fn references(&self) -> Vec<(BareJid, String)> {
         self.iter().flat_map(|(name, node)| named_users(node).map(move |user| (user, reason(name)))).collect()

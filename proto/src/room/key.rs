@@ -26,6 +26,7 @@ impl Debug for RoomKey {
 impl State for RoomKey {
     type Change = Self;
     const NAME: &'static str = super::stored_names::KEY_STATE;
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, key: Self) {
         *self = key;

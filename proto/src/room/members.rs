@@ -35,6 +35,7 @@ pub(super) struct KeptNicks {
 impl State for KeptNicks {
     type Change = (BareJid, Vec<String>);
     const NAME: &'static str = "nicknames";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, (user, nicks): Self::Change) {
         self.by_user.remove(&user).iter().flatten().for_each(|nick| self.index.remove(nick, &user));

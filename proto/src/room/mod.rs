@@ -56,7 +56,8 @@ pub use broadcast::deliver;
 pub use creation::payload;
 pub(crate) use leave::room_lost_presence;
 pub use persist::{AFFILIATIONS, Listing, MEMBERSHIPS, MOVED_ROOM, ROOM, ROOM_OCCUPANTS, ROOMS};
-pub use quota::PERSISTENT_ROOMS;
+pub use quota::{PERSISTENT_ROOMS, QUOTA_REFERENCE};
+pub use stored_names::KEY_STATE;
 
 use crate::authorization::Requester;
 use crate::events::{self, journal};

@@ -20,6 +20,9 @@ crate::store::table! {
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip
 }
 
+/// The reason of the reference from a room to the account for which it counts.
+pub const QUOTA_REFERENCE: &str = QuotaOwner::NAME;
+
 /// The account for which a persistent room counts. `None`: an administrator made the room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaOwner(Option<BareJid>);
@@ -27,9 +30,14 @@ pub struct QuotaOwner(Option<BareJid>);
 impl State for QuotaOwner {
     type Change = Option<BareJid>;
     const NAME: &'static str = "counts-for";
+    const IS_RESTORED: bool = true;
 
     fn references(&self) -> Vec<(BareJid, String)> {
-        self.0.iter().map(|account| (account.clone(), Self::NAME.to_owned())).collect()
+        self.0.iter().map(|account| (account.clone(), QUOTA_REFERENCE.to_owned())).collect()
+    }
+
+    fn revocations(&self, account: &BareJid) -> Vec<Option<BareJid>> {
+        if self.0.as_ref() == Some(account) { vec![None] } else { vec![] }
     }
 
     fn apply(&mut self, account: Option<BareJid>) {

@@ -25,6 +25,7 @@ impl Settings {
 impl State for Settings {
     type Change = Self;
     const NAME: &'static str = "settings";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, settings: Self) {
         *self = settings;

@@ -8,7 +8,7 @@ use super::config::Config;
 use super::settings::Settings;
 
 /// The name of the state that holds the key of a room.
-pub(super) const KEY_STATE: &str = "occupant-id";
+pub const KEY_STATE: &str = "occupant-id";
 
 /// The form fields whose values are in [`Config::settings`].
 pub(super) const IN_CONFIG: [&str; 2] =

@@ -21,7 +21,7 @@ pub use self::index::RuleList;
 pub use self::live::{Decision, LiveRules, Match, Traffic};
 pub use self::stanzas::{against_inviter, of_incoming, of_outgoing, of_room};
 pub(crate) use self::stanzas::{of_external, of_service};
-pub use self::stored::{RULE_REVISIONS, RULES, reload, replace, reverted, store};
+pub use self::stored::{RULE_REVISIONS, RULES, reload, replace, reverted, store, writes};
 use crate::groups::{GroupId, clean_name};
 
 /// The owner of the cluster's list. The owner of each other list is the name of a domain.

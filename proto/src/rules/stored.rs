@@ -63,7 +63,8 @@ pub fn reverted(rules: &[Rule], draft: &Revision) -> Result<Vec<Rule>, String> {
         .map_err(|it| it.to_string())
 }
 
-fn writes(host: &impl AccountEnvironment, list: &RuleList) -> Vec<Write> {
+/// The writes of [`store`], for a batch with further writes.
+pub fn writes(host: &impl AccountEnvironment, list: &RuleList) -> Vec<Write> {
     let rules = Some(&list.rules).filter(|rules| !rules.is_empty());
     let revision = rules.map(|_| format!("{:016x}", host.random()).into_bytes());
     let revision = RULE_REVISIONS.set_or_remove(CLUSTER, &list.owner, revision.as_ref());

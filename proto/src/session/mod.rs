@@ -22,6 +22,7 @@ mod presence;
 mod queued_messages;
 mod removal;
 pub mod resources;
+mod restored_contacts;
 mod resume;
 pub mod roster;
 mod rules;
@@ -290,6 +291,7 @@ impl Machine for Session {
             Input::Order(Order::Remove) => self.remove(step),
             Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, step),
             Input::Order(Order::Forget(account)) => self.forget_account(&account, step),
+            Input::Order(Order::RestoreContact(contact)) => self.restore_contact(&contact, step),
             Input::Order(Order::LogOut(device)) => self.log_out(device, step),
             Input::Order(Order::Relocate) => self.end_for_move(step),
             Input::Order(Order::EndStreams) => self.end_streams(step),

@@ -200,7 +200,7 @@ impl Session {
     }
 
     /// Repeats unanswered subscription requests, because they may have been lost (§3.1.2).
-    fn repeat_requests(&self, step: &mut Step<'_, Self>) {
+    pub(super) fn repeat_requests(&self, step: &mut Step<'_, Self>) {
         let asked = self.roster.personal_items().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
         let seeing = asked.filter(|contact| !self.hides_presence(contact, step));
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());

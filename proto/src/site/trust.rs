@@ -133,7 +133,7 @@ impl Options {
         match content {
             _ if self.trusts(from) => true,
             Content::Notice { .. } | Content::Empty => true,
-            Content::Order { order: Order::Remove | Order::Relocate, .. } => false,
+            Content::Order { order: Order::Remove | Order::Relocate | Order::RestoreContact(_), .. } => false,
             Content::Order { to, .. } => has_moved(to) && !self.has_role(to),
             Content::Stanza(stanza) | Content::Fanout { stanza, .. } => {
                 stanza.from.as_ref().is_some_and(|sender| self.home(sender) == from)

@@ -138,6 +138,11 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Partition(Box::new(PartitionMessage::Relay(SOCKET, ORIGIN, iq()))),
         Order::Partition(Box::new(PartitionMessage::Acked(ORIGIN))),
         Order::CheckSessions,
+        Order::RestoreContact(Box::new(muster_proto::accounts::restored_contacts::RestoredContact {
+            account: bare(JULIET),
+            receiver_generation: Some(7),
+            item: Default::default(),
+        })),
     ]
 }
 

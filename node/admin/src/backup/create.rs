@@ -83,7 +83,7 @@ fn consistency(store: &storage::Config) -> String {
 }
 
 /// The location of an upload slot, unless its file has expired.
-fn unexpired(config: &Config, path: &str) -> Option<FileLocation> {
+pub(super) fn unexpired(config: &Config, path: &str) -> Option<FileLocation> {
     let upload = config.options.upload.as_deref()?;
     FileLocation::from_path(path).filter(|it| !upload.is_expired(it.day(), muster_actors::now()))
 }

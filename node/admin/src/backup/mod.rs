@@ -9,6 +9,7 @@ mod format;
 pub mod history;
 mod restore;
 mod secret;
+pub mod selective;
 mod target;
 #[cfg(test)]
 mod tests;

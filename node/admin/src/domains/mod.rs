@@ -60,6 +60,14 @@ pub fn normal_name(text: &str) -> Result<String, DomainError> {
     name.map(|name| name.to_string()).ok_or_else(invalid)
 }
 
+/// Fails if the cluster cannot have another domain.
+pub(crate) fn check_count(options: &Options) -> Result<(), DomainError> {
+    match options.domains.count() < DOMAINS_MAX {
+        true => Ok(()),
+        false => Err(DomainError::Conflict(format!("a cluster can have {DOMAINS_MAX} domains; remove one first"))),
+    }
+}
+
 /// Whether a group can grant this room: its service is hosted here, and is not being removed.
 pub fn is_hosted_room(options: &Options, room: &jid::BareJid) -> bool {
     options.conference(room.domain().as_str()).is_some_and(|domain| domain.state != DomainState::Removing)
@@ -89,10 +97,8 @@ impl DomainAdmin<'_> {
             _ if options.domain(name).is_some() => {
                 Err(DomainError::Conflict(format!("{name} exists already")))
             }
-            _ if options.domains.count() >= DOMAINS_MAX => Err(DomainError::Conflict(format!(
-                "a cluster can have {DOMAINS_MAX} domains; remove one first"
-            ))),
             _ => {
+                check_count(options)?;
                 let new = DomainRecord { created: muster_actors::now().0, ..DomainRecord::default() };
                 patch::apply(self.stored, name, new, settings).map(Some)
             }

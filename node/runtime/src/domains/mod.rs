@@ -19,7 +19,7 @@ use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::revisions::Revision;
 use muster_proto::site::SiteId;
-use muster_proto::store::StoreError;
+use muster_proto::store::{StoreError, Write};
 use muster_sites::read_site_table;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -123,6 +123,37 @@ pub async fn set_state_in_store(
         let mut writes = revisions::writes(host, name, &mut draft, [old.as_ref(), Some(&new)]).await?;
         writes.extend(all.position.writes(name, Some(&new))?);
         writes.insert(0, condition);
+        Ok(storage.write(Batch::unfenced(writes)).await?)
+    };
+    with_lock(host, LOCK, write).await?
+}
+
+/// Adds a domain from a backup directly to the store, in one batch with the `related` writes. Running nodes read it by themselves.
+///
+/// # Errors
+/// A name of the domain is taken, or the store failed.
+pub async fn add_in_store(
+    host: &AccountService,
+    config: &Config,
+    name: &str,
+    record: &DomainRecord,
+    related: Vec<Write>,
+) -> Result<(), AccountError> {
+    let storage = host.providers.storage();
+    let write = async |condition| {
+        let all = record::read(storage, None).await?;
+        if all.records.get(name).is_some_and(Option::is_some) {
+            return Err(AccountError::Domain("it was added meanwhile".into()));
+        }
+        load_into(config, storage).await?;
+        let domain = options(config, name, record).map_err(AccountError::Domain)?;
+        config.check_names(&domain).map_err(AccountError::Domain)?;
+
+        let mut draft = Revision::by(&crate::author::of_command());
+        let mut writes = vec![condition];
+        writes.extend(revisions::writes(host, name, &mut draft, [None, Some(record)]).await?);
+        writes.extend(related);
+        writes.extend(all.position.writes(name, Some(record))?);
         Ok(storage.write(Batch::unfenced(writes)).await?)
     };
     with_lock(host, LOCK, write).await?
@@ -350,7 +381,12 @@ impl StoredDomains {
                 changed.push((name, new));
             }
         }
+        let added = changed.iter().filter(|(name, new)| new.is_some() && domains.find(name).is_none());
+        let added = Vec::from_iter(added.map(|(name, _)| name.clone()));
         domains.apply(changed);
+        if let Some(system) = self.system.get() {
+            added.iter().for_each(|name| system.reload_settings(name));
+        }
         self.report();
     }
 

@@ -100,6 +100,14 @@ impl<'a> Editor<'a> {
         Ok(CLUSTER_SETTINGS.get(CLUSTER).read(self.storage).await?.unwrap_or_default())
     }
 
+    /// The name of an API token that is limited to this domain, if there is one.
+    pub async fn token_of_domain(&self, domain: &str) -> Result<Option<String>, StoreError> {
+        let values = self.effective(&self.read().await?);
+        let mut tokens = values.iter().filter_map(|(key, value)| Some((key.strip_prefix(TOKEN)?, value)));
+
+        Ok(tokens.find(|(_, token)| token["domain"] == domain).map(|(name, _)| name.to_owned()))
+    }
+
     /// Seals the settings with the secret in use. Returns the number of outdated records.
     pub async fn reseal(&self) -> Result<usize, StoreError> {
         let mut outdated = 0;

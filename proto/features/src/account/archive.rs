@@ -44,6 +44,7 @@ pub struct Preferences {
 impl State for Preferences {
     type Change = Self;
     const NAME: &'static str = "archive";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, preferences: Self) {
         *self = preferences;

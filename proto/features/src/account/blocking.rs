@@ -55,6 +55,7 @@ pub enum Change {
 impl State for Blocked {
     type Change = Change;
     const NAME: &'static str = "blocking";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, change: Change) {
         match change {

@@ -45,6 +45,7 @@ impl LastLogout {
 impl State for LastLogout {
     type Change = Self;
     const NAME: &'static str = "last";
+    const IS_RESTORED: bool = true;
     const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, logout: Self) {

@@ -25,6 +25,7 @@ pub struct ReceivedNotices {
 impl State for ReceivedNotices {
     type Change = Self;
     const NAME: &'static str = muster_proto::accounts::records::NEW_ACCOUNT.0;
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, received: Self) {
         *self = received;

@@ -68,9 +68,15 @@ pub enum HatChange {
 impl State for RoomHats {
     type Change = HatChange;
     const NAME: &'static str = "hats";
+    const IS_RESTORED: bool = true;
 
     fn references(&self) -> Vec<(BareJid, String)> {
         self.worn.keys().map(|user| (user.clone(), REFERENCE.to_owned())).collect()
+    }
+
+    fn revocations(&self, account: &BareJid) -> Vec<HatChange> {
+        let worn = self.worn.get(account).into_iter().flatten();
+        worn.map(|uri| HatChange::Unassigned(account.clone(), uri.clone())).collect()
     }
 
     fn apply(&mut self, change: HatChange) {

@@ -35,6 +35,7 @@ pub struct Hashes(Vec<String>);
 impl State for Hashes {
     type Change = Self;
     const NAME: &'static str = "avatar";
+    const IS_RESTORED: bool = true;
     const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, hashes: Self) {

@@ -50,6 +50,7 @@ pub struct UploadSlotGranted {
 impl State for UploadUsage {
     type Change = UploadSlotGranted;
     const NAME: &'static str = "uploaded";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, granted: UploadSlotGranted) {
         self.0.retain(|(day, _)| *day >= granted.since);

@@ -27,6 +27,7 @@ pub(super) struct BlockedOccupants(#[serde(deserialize_with = "super::prepared")
 impl State for BlockedOccupants {
     type Change = (Jid, Option<Jid>);
     const NAME: &'static str = "blocked-occupants";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, (occupant, real): Self::Change) {
         self.0.retain(|(known, _)| *known != occupant);

@@ -21,6 +21,7 @@ pub(super) struct GrantedRooms(BTreeMap<BareJid, bool>);
 impl State for GrantedRooms {
     type Change = Self;
     const NAME: &'static str = "granted-rooms";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, new: Self) {
         *self = new;

@@ -24,6 +24,7 @@ impl State for RetractedIds {
     /// References, and whether they are added or removed.
     type Change = (Vec<String>, bool);
     const NAME: &'static str = "retracted-ids";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, (references, is_added): Self::Change) {
         self.0.retain(|known| !references.contains(known));
@@ -39,6 +40,7 @@ pub(super) struct RemovedIds(VecDeque<u64>);
 impl State for RemovedIds {
     type Change = Vec<u64>;
     const NAME: &'static str = "removed-ids";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, ids: Self::Change) {
         self.0.retain(|known| !ids.contains(known));

@@ -25,6 +25,7 @@ struct Removed(VecDeque<String>);
 impl State for Removed {
     type Change = Vec<String>;
     const NAME: &'static str = "retracted";
+    const IS_RESTORED: bool = true;
 
     fn apply(&mut self, names: Vec<String>) {
         self.0.extend(names);

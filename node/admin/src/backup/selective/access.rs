@@ -1,0 +1,70 @@
+//! The credentials with which a removed account returns. They revive nothing that was revoked, and drop no protection.
+
+use jid::BareJid;
+use muster_proto::accounts::records::TOTP;
+use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::accounts::{self, FormerAccount};
+use muster_proto::sasl::Credentials;
+
+use super::Restore;
+use super::plan::Plan;
+use crate::backup::{BackupError, refused};
+
+const NEEDS_LINK: &str = "Its password does not return, because it may have been changed after the backup. \
+                          The user needs a link from `muster user reset-link`.";
+const STAYS_DISABLED: &str = "It was disabled at the time of the backup or of its removal, and stays disabled.";
+const OTHER_BINDING: &str = "It returns disabled, because it may have been bound to another login after the backup. \
+                             Bind it with `muster user link`, and then enable it.";
+
+/// The access to a restored account.
+pub(super) struct Access {
+    pub(super) credentials: Credentials,
+    /// The sealed record of [`TOTP`].
+    pub(super) totp: Option<Vec<u8>>,
+}
+
+impl Restore<'_> {
+    /// Compares the saved credentials with the state at the removal.
+    pub(super) async fn access(&self, address: &BareJid, plan: &mut Plan) -> Result<Access, BackupError> {
+        let json = self.saved.document(address.as_str(), CREDENTIALS.table)?.unwrap_or_default();
+        let saved = Credentials { devices: vec![], ..accounts::stored::decode(address, &json) };
+        let former = self.target.read(FormerAccount::select(address)).await?;
+        let was_removed = former.is_some() || accounts::removed_at(&self.target.host, address).await?.is_some();
+        // The record is that of another holder, if the name had one in between.
+        let former = former.filter(|former| former.generation == saved.generation);
+
+        let mut credentials = saved.clone();
+        let has_password = former.as_ref().map_or(!was_removed, |former| former.had_password(&saved));
+        if !has_password && saved.external.is_none() {
+            credentials = self.with_unknown_password(credentials)?;
+            plan.note(address, NEEDS_LINK);
+        }
+
+        // Only the directory or the login service checks an external user, so a new password would not protect the account.
+        let has_binding =
+            former.as_ref().map_or(!was_removed || saved.external.is_none(), |former| former.had_binding(&saved));
+        let was_disabled = saved.disabled || former.as_ref().is_some_and(|former| former.disabled);
+        credentials.disabled = was_disabled || !has_binding;
+        if credentials.disabled {
+            plan.note(address, if has_binding { STAYS_DISABLED } else { OTHER_BINDING });
+        }
+
+        let totp = match former {
+            Some(former) => former.totp,
+            None => self.saved.document(address.as_str(), TOTP.table)?,
+        };
+        Ok(Access { credentials, totp })
+    }
+
+    /// These credentials with a random password. The derivation is slow, so a dry run omits it.
+    fn with_unknown_password(&self, credentials: Credentials) -> Result<Credentials, BackupError> {
+        if self.is_dry_run {
+            return Ok(credentials);
+        }
+        let password = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>());
+        let Credentials { sha1, sha256, sha512, .. } =
+            Credentials::derive(&password, rand::random(), self.config.auth.iterations).map_err(refused)?;
+
+        Ok(Credentials { sha1, sha256, sha512, original: None, ..credentials })
+    }
+}

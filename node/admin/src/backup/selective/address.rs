@@ -1,0 +1,394 @@
+//! Writes the missing records of one account, room or node. A dry run only counts them.
+//!
+//! An address exists by one record: the credentials, the document of the room, or the state of the node. That record comes last.
+//! So the next run begins an interrupted address again.
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+use muster_proto::accounts::files::UPLOADS;
+use muster_proto::accounts::records::TOTP;
+use muster_proto::accounts::restored_contacts::{RESTORED_CONTACTS, RestoredContact, awaiting_contact};
+use muster_proto::accounts::{AccountEnvironment, Change, mirror, references};
+use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
+use muster_proto::hooks::{FEATURES, State, States};
+use muster_proto::options::HostKind;
+use muster_proto::pubsub::{self, Node, Nodes, PUBSUB};
+use muster_proto::room::affiliations::{Affiliation, Entry};
+use muster_proto::room::{AFFILIATIONS, PERSISTENT_ROOMS, QUOTA_REFERENCE, ROOM};
+use muster_proto::session::Item;
+use muster_proto::session::offline::{OFFLINE, WAITING};
+use muster_proto::session::roster::ROSTER;
+use muster_proto::store::catalogue::{self, Shape, Table};
+use muster_proto::store::{Page, Write};
+use serde::de::DeserializeOwned;
+
+use super::holders::decode_states;
+use super::plan::Plan;
+use super::saved::Row;
+use super::{Restore, tables};
+use crate::backup::create::unexpired;
+use crate::backup::{BackupError, refused};
+
+/// The reason of the references that last while an address is written.
+const PROVISIONAL: &str = "restore";
+/// The beginnings of the nodes with the keys of devices (XEP-0384). A saved list can name a revoked device.
+/// Each app publishes its own keys again at its next login.
+const DEVICE_NODES: [&str; 2] = ["urn:xmpp:omemo:", "eu.siacs.conversations.axolotl"];
+
+/// The restore of one address.
+pub(super) struct AddressRestore<'a> {
+    pub(super) restore: &'a Restore<'a>,
+    pub(super) plan: &'a mut Plan,
+    pub(super) address: &'a BareJid,
+    pub(super) kind: HostKind,
+    /// The name has no holder. Otherwise the saved holder still exists.
+    pub(super) is_new: bool,
+}
+
+/// The missing records that give rights to other accounts.
+struct Rights {
+    roster: Vec<(BareJid, Item)>,
+    /// The items of the account in the rosters of others.
+    contacts: Vec<(BareJid, Item)>,
+    affiliations: Vec<(BareJid, Entry)>,
+    /// The fields of [`FEATURES`], without those of nodes.
+    state_rows: Vec<Row>,
+    /// The same as states.
+    states: States,
+    /// All saved nodes that can return.
+    nodes: Vec<(String, Node)>,
+}
+
+/// The account that a field of a state is named after, such as the member with some nicknames.
+fn account_of_field(field: &str) -> Option<BareJid> {
+    BareJid::stored(field.split_once('\n')?.1).ok()
+}
+
+fn decode_fields<V: DeserializeOwned>(rows: Vec<Row>) -> Vec<(BareJid, V)> {
+    let decode = |row: Row| Some((BareJid::stored(&row.field).ok()?, serde_json::from_slice(&row.value).ok()?));
+
+    rows.into_iter().filter_map(decode).collect()
+}
+
+impl Rights {
+    /// The names that get a right. A ban is none.
+    fn names(&self) -> BTreeSet<BareJid> {
+        let contacts = self.roster.iter().chain(&self.contacts).map(|(contact, _)| contact.clone());
+        let affiliated = self.affiliations.iter().filter(|(_, it)| it.affiliation != Affiliation::Outcast);
+
+        contacts
+            .chain(affiliated.map(|(user, _)| user.clone()))
+            .chain(self.state_rows.iter().filter_map(|row| account_of_field(&row.field)))
+            .chain(self.states.references().map(|(account, _)| account))
+            .chain(self.nodes.iter().flat_map(|(_, node)| pubsub::restore::users(node)))
+            .collect()
+    }
+}
+
+impl AddressRestore<'_> {
+    pub(super) async fn run(mut self) -> Result<(), BackupError> {
+        let (restore, address) = (self.restore, self.address);
+        self.erase_outdated().await?;
+        let rights = self.missing_rights().await?;
+
+        // A removal closes its account, and then reads the references. So it finds this address, or the check finds no account.
+        let mut names = rights.names();
+        names.retain(|name| name != address && restore.is_local(name) && !restore.returning.contains(name));
+        let provisional = |exists| names.iter().map(|it| references::write(it, address, PROVISIONAL, exists)).collect();
+        restore.write(provisional(true)).await?;
+        let gone = restore.gone(&names).await?;
+        self.note_gone(&gone);
+
+        for table in catalogue::all().filter(|table| tables::is_data(table)).chain([UPLOADS.table]) {
+            let has_own_step = [ROSTER.name, AFFILIATIONS.name, FEATURES.name, PUBSUB.name, ROOM.name];
+            // The account has received the messages that waited at the time of the backup.
+            let is_delivered = table.name == OFFLINE.name && !self.is_new;
+            if !has_own_step.contains(&table.name) && !is_delivered {
+                self.copy_unexpired(table).await?;
+            }
+        }
+        self.write_contacts(&rights, &gone).await?;
+        self.write_affiliations(&rights, &gone).await?;
+        self.write_nodes(&rights, &gone).await?;
+        self.write_states(rights, &gone).await?;
+        self.write_indexes().await?;
+        restore.write(provisional(false)).await?;
+
+        match self.kind {
+            HostKind::Users if self.is_new => self.create_account().await?,
+            HostKind::Rooms if self.is_new => self.create_room().await?,
+            _ => {}
+        }
+        self.write_listings().await
+    }
+
+    /// Erases the data that nodes derive from the rest, or all that an interrupted run has left under a free name.
+    async fn erase_outdated(&self) -> Result<(), BackupError> {
+        if self.restore.is_dry_run {
+            return Ok(());
+        }
+        let is_outdated = |table: &&'static Table| match self.is_new {
+            true => tables::is_erased(table) && table.name != FEATURES.name,
+            false => tables::is_derived(table),
+        };
+        let outdated = catalogue::all().filter(is_outdated);
+        let mut writes: Vec<_> = outdated.map(|table| Write::Remove(table.key(self.address))).collect();
+
+        if self.is_new {
+            let fields = self.restore.target.read(FEATURES.raw().all_names(self.address)).await?;
+            let returning = fields.iter().filter(|field| States::is_restored(field));
+            writes.extend(returning.map(|field| FEATURES.remove(self.address, field)));
+        }
+        self.restore.write(writes).await
+    }
+
+    async fn missing_rights(&self) -> Result<Rights, BackupError> {
+        let (saved, owner) = (&self.restore.saved, self.address.as_str());
+        let missing = async |table: &'static Table| self.missing(table, saved.all(owner, table)?).await;
+
+        // A contact of an existing account has removed its item itself.
+        let contacts = if self.is_new { saved.all(owner, RESTORED_CONTACTS.table)? } else { vec![] };
+
+        let mut state_rows = self.restore.saved_state_rows(self.address)?;
+        state_rows.retain(|row| row.field.split('\n').next() != Some(Nodes::NAME));
+        let state_rows = self.missing(FEATURES.table, state_rows).await?;
+        let fields = state_rows.iter().map(|row| (row.field.clone(), row.value.clone()));
+
+        let all_states = self.restore.saved_states(self.address)?.unwrap_or_default();
+        let nodes = all_states.get::<Nodes>().into_iter().flat_map(Nodes::iter);
+        let is_of_devices =
+            |name: &str| self.kind == HostKind::Users && DEVICE_NODES.iter().any(|it| name.starts_with(it));
+        let nodes = nodes.filter(|(name, _)| !is_of_devices(name));
+
+        Ok(Rights {
+            nodes: nodes.map(|(name, node)| (name.to_owned(), node.clone())).collect(),
+            states: decode_states(self.address, fields.collect()).unwrap_or_default(),
+            roster: decode_fields(missing(ROSTER.table).await?),
+            contacts: decode_fields(contacts),
+            affiliations: decode_fields(missing(AFFILIATIONS.table).await?),
+            state_rows,
+        })
+    }
+
+    fn note_gone(&mut self, gone: &BTreeSet<BareJid>) {
+        if !gone.is_empty() {
+            let names = Vec::from_iter(gone.iter().map(|name| name.as_str())).join(", ");
+            let text = format!("These contacts or members do not return, because their names are free or have new holders: {names}.");
+            self.plan.note(self.address, text);
+        }
+    }
+
+    /// The lowest id that the archive keeps, by its limit of days.
+    fn oldest_kept_id(&self) -> u64 {
+        let options = &self.restore.config.options;
+        let own = options.domains.find(self.address.domain().as_str()).and_then(|(it, _)| it.archive_days_max);
+        let days = own.unwrap_or(options.archive_days_max);
+
+        match days == 0 || options.is_held(self.address) {
+            true => 0,
+            false => (muster_actors::now().0 * 1_000).saturating_sub(days.saturating_mul(DAY)),
+        }
+    }
+
+    /// Writes the missing rows of a table, except those that have expired since the backup.
+    async fn copy_unexpired(&mut self, table: &'static Table) -> Result<(), BackupError> {
+        let config = self.restore.config;
+        let is_archive = [ARCHIVE.name, HISTORY.name].contains(&table.name);
+        let oldest = if is_archive { self.oldest_kept_id() } else { 0 };
+        let is_kept = |row: &Row| match table.name == UPLOADS.name {
+            true => unexpired(config, &String::from_utf8_lossy(&row.value)).is_some(),
+            false => row.id >= oldest,
+        };
+
+        self.copy(table, is_kept).await
+    }
+
+    /// Writes the wanted rows of a table that the store lacks.
+    async fn copy(&mut self, table: &'static Table, is_wanted: impl Fn(&Row) -> bool) -> Result<(), BackupError> {
+        let restore = self.restore;
+        let mut rows = restore.saved.rows(self.address.as_str(), table);
+
+        while let Some(mut batch) = rows.next_batch()? {
+            batch.retain(&is_wanted);
+            let missing = self.missing(table, batch).await?;
+            let writes = missing.into_iter().map(|row| row.into_write(table, self.address.as_str())).collect();
+            self.write_counted(table, writes).await?;
+        }
+        Ok(())
+    }
+
+    async fn missing(&self, table: &'static Table, rows: Vec<Row>) -> Result<Vec<Row>, BackupError> {
+        match self.is_new {
+            true => Ok(rows),
+            false => self.restore.missing(table, self.address.as_str(), rows).await,
+        }
+    }
+
+    async fn write_counted(&mut self, table: &'static Table, writes: Vec<Write>) -> Result<(), BackupError> {
+        self.plan.count(table.name, writes.len());
+        self.restore.write(writes).await
+    }
+
+    /// Writes the roster, and records the items that nodes add to the rosters of local contacts.
+    async fn write_contacts(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+        let (restore, address) = (self.restore, self.address);
+        // Two accounts that return together get the items of the same moment, so these agree.
+        let returns_too = |contact: &BareJid| self.is_new && restore.returning.contains(contact);
+        let record = |receiver: &BareJid, item: Item| {
+            let receiver_generation = restore.holders.generation(receiver);
+            RestoredContact { account: address.clone(), receiver_generation, item }.write(receiver)
+        };
+
+        let (mut items, mut has_request) = (vec![], false);
+        for (contact, saved) in rights.roster.iter().filter(|(contact, _)| !gone.contains(contact)) {
+            let item = if returns_too(contact) { saved.clone() } else { awaiting_contact(saved.clone()) };
+            has_request |= item.ask;
+            items.push(ROSTER.set(address, contact, &item));
+        }
+        let is_waiting = |it: &BareJid| it != address && !gone.contains(it) && !returns_too(it);
+        let waiting = rights.contacts.iter().filter(|(contact, _)| is_waiting(contact));
+        let records: Vec<_> = waiting.map(|(contact, item)| record(contact, item.clone())).collect();
+
+        if has_request || !records.is_empty() {
+            restore.write(vec![record(address, Item::default())]).await?;
+        }
+        self.write_counted(RESTORED_CONTACTS.table, records).await?;
+        self.write_counted(ROSTER.table, items).await
+    }
+
+    async fn write_affiliations(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+        let all = rights.affiliations.iter();
+        let kept: Vec<_> = all.filter(|(user, it)| it.affiliation == Affiliation::Outcast || !gone.contains(user)).collect();
+
+        if self.kind == HostKind::Rooms && self.is_new && kept.iter().all(|(_, it)| it.affiliation != Affiliation::Owner) {
+            self.plan.note(self.address, "The room returns without an owner. An administrator can appoint one.");
+        }
+        let writes = kept.into_iter().map(|(user, entry)| AFFILIATIONS.set(self.address, user, entry)).collect();
+        self.write_counted(AFFILIATIONS.table, writes).await
+    }
+
+    async fn write_nodes(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+        let (restore, address) = (self.restore, self.address);
+        if rights.nodes.is_empty() {
+            return Ok(());
+        }
+        let stored = if self.is_new { vec![] } else { restore.target.read(FEATURES.raw().all(address)).await? };
+        let Some(present) = decode_states(address, stored) else {
+            self.plan.note(address, "Its nodes do not return, because the store has a damaged record of it.");
+            return Ok(());
+        };
+
+        let saved = rights.nodes.iter().map(|(name, node)| (name.as_str(), node));
+        let present = present.get::<Nodes>().cloned().unwrap_or_default();
+        let missing = pubsub::restore::missing_parts(address, saved, present, gone, &restore.config.options);
+
+        self.copy(PUBSUB.table, |row| missing.contents.contains(&row.field)).await?;
+        self.plan.count(FEATURES.name, missing.nodes as usize);
+        restore.write_together(address, missing.writes).await
+    }
+
+    async fn write_states(&mut self, rights: Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+        let Rights { state_rows, mut states, .. } = rights;
+        let has_gone = states.references().any(|(account, _)| gone.contains(&account));
+        gone.iter().for_each(|account| states.revoke(account));
+
+        let mut writes = vec![];
+        for mut row in state_rows {
+            if let Some(json) = states.json(&row.field).filter(|_| has_gone) {
+                row.value = json.into_bytes();
+            }
+            if account_of_field(&row.field).is_none_or(|account| !gone.contains(&account)) {
+                writes.push(row.into_write(FEATURES.table, self.address.as_str()));
+            }
+        }
+        let payers = states.references().filter(|(_, reason)| reason == QUOTA_REFERENCE);
+        self.restore.write(payers.map(|(payer, _)| PERSISTENT_ROOMS.set(payer, self.address, &())).collect()).await?;
+        self.write_counted(FEATURES.table, writes).await
+    }
+
+    /// Builds the indexes by which the removal of another account finds its rights here. A node has written its own.
+    async fn write_indexes(&self) -> Result<(), BackupError> {
+        let restore = self.restore;
+        if restore.is_dry_run || self.kind == HostKind::PubSub {
+            return Ok(());
+        }
+
+        let writes = references::of_holder(&restore.target.host, self.address, None, &restore.config.options).await?;
+        restore.write(writes).await
+    }
+
+    async fn create_account(&mut self) -> Result<(), BackupError> {
+        let (restore, address) = (self.restore, self.address);
+        let access = restore.access(address, self.plan).await?;
+        if restore.is_dry_run {
+            return Ok(());
+        }
+
+        let mut related = Vec::from_iter(access.totp.map(|sealed| TOTP.put(address, &sealed)));
+        related.extend(mirror::change_notice(address, access.credentials.external.as_ref()));
+        let created = restore.target.host.change(address, Change::Mirror(&access.credentials, None), related).await;
+        created.map_err(|error| refused(format!("{address} cannot be created: {error}")))
+    }
+
+    async fn create_room(&mut self) -> Result<(), BackupError> {
+        let json = self.restore.saved.document(self.address.as_str(), ROOM.table)?.unwrap_or_default();
+        let mut document: serde_json::Map<_, _> = serde_json::from_slice(&json).map_err(refused)?;
+        document.insert("invitations".to_owned(), serde_json::json!([]));
+
+        let write = ROOM.raw().put(self.address, &serde_json::to_vec(&document).map_err(refused)?);
+        self.write_counted(ROOM.table, vec![write]).await
+    }
+
+    /// Adds the address to the lists of its domain or its service.
+    async fn write_listings(&mut self) -> Result<(), BackupError> {
+        let (restore, address) = (self.restore, self.address);
+
+        for table in catalogue::all().filter(|table| tables::is_list_of_domain(table)) {
+            if table.name == WAITING.name && !self.is_new {
+                continue;
+            }
+            let (list, saved) = (address.domain().as_str(), restore.saved.all(address.as_str(), table)?);
+            let missing = restore.missing(table, list, saved).await?;
+            self.write_counted(table, missing.into_iter().map(|row| row.into_write(table, list)).collect()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Restore<'_> {
+    /// Those of these rows that the record of this owner lacks.
+    pub(super) async fn missing(
+        &self,
+        table: &'static Table,
+        owner: &str,
+        mut rows: Vec<Row>,
+    ) -> Result<Vec<Row>, BackupError> {
+        let ids = || rows.iter().map(|row| row.id);
+        let (Some(first), Some(last)) = (ids().min(), ids().max()) else { return Ok(rows) };
+
+        match table.shape {
+            Shape::Document if self.target.read(table.document().get(owner)).await?.is_some() => rows.clear(),
+            Shape::Document => {}
+            Shape::Map => {
+                let select = table.name_set().get_many(owner, rows.iter().map(|row| &row.field));
+                let present = BTreeSet::from_iter(self.target.read(select).await?.into_iter().map(|(name, ())| name));
+                rows.retain(|row| !present.contains(&row.field));
+            }
+            Shape::Log => {
+                let limit = rows.len();
+                let mut page = Page { after: first.checked_sub(1), before: Some(last + 1), limit, newest: false };
+                while !rows.is_empty() {
+                    let entries = self.target.read(table.log().page(owner, page.clone())).await?;
+                    let present = BTreeSet::from_iter(entries.into_iter().map(|(id, _)| id));
+                    rows.retain(|row| !present.contains(&row.id));
+                    if present.len() < limit {
+                        break;
+                    }
+                    page.after = present.last().copied();
+                }
+            }
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,194 @@
+//! The data of a domain apart from its addresses: its record, its settings, its rules and its groups.
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+use muster_proto::accounts::files::UPLOADS;
+use muster_proto::groups::{self, GROUP_MEMBERS, GROUPS, Group, GroupError, GroupId, Member, Role};
+use muster_proto::rules::{self, RULES, RuleList};
+use muster_proto::runtime_settings::SETTINGS;
+use muster_proto::store::CLUSTER;
+use muster_runtime::domains::{DomainRecord, add_in_store};
+use serde_json::Value;
+
+use super::Restore;
+use super::plan::Plan;
+use super::saved::Row;
+use crate::backup::{BackupError, refused};
+
+/// The name of the list of administrators, in the record of a domain and among its settings.
+const ADMINS: &str = "admins";
+
+fn failed(id: &GroupId, error: &GroupError) -> BackupError {
+    refused(format!("the group {id} cannot be written: {error}"))
+}
+
+impl Restore<'_> {
+    /// Restores the record, the settings and the rules of a domain. `record` is its saved record if the cluster lacks the domain.
+    pub(super) async fn domain(
+        &self,
+        name: &str,
+        record: Option<&DomainRecord>,
+        plan: &mut Plan,
+    ) -> Result<(), BackupError> {
+        let mut settings = self.missing(SETTINGS.table, name, self.saved.all(name, SETTINGS.table)?).await?;
+        let admins = settings.extract_if(.., |row| row.field == ADMINS).next();
+        // An existing domain keeps its present administrators.
+        if let Some(row) = admins.filter(|_| record.is_some()) {
+            let saved = serde_json::from_slice(&row.value).unwrap_or_default();
+            let value = self.remaining_administrators(name, &saved, plan).await?.to_string().into_bytes();
+            settings.push(Row { value, ..row });
+        }
+        plan.count(SETTINGS.name, settings.len());
+        let mut writes = Vec::from_iter(settings.into_iter().map(|row| row.into_write(SETTINGS.table, name)));
+
+        if let Some(list) = self.missing_rules(name).await? {
+            plan.count(RULES.name, 1);
+            writes.extend(rules::writes(&self.target.host, &list));
+        }
+
+        match record {
+            Some(record) => {
+                let mut record = record.clone();
+                if let Some(admins) = record.settings.get_mut(ADMINS) {
+                    *admins = self.remaining_administrators(name, admins, plan).await?;
+                }
+                plan.domains.push(name.to_owned());
+                if !self.is_dry_run {
+                    let added = add_in_store(&self.target.host, self.config, name, &record, writes).await;
+                    added.map_err(|error| refused(format!("{name} cannot be added again: {error}")))?;
+                }
+            }
+            None => self.write(writes).await?,
+        }
+        self.files_without_account(name, plan).await
+    }
+
+    /// A saved list of administrators without the accounts that are gone.
+    async fn remaining_administrators(&self, domain: &str, saved: &Value, plan: &mut Plan) -> Result<Value, BackupError> {
+        let texts = saved.as_array().into_iter().flatten().filter_map(Value::as_str);
+        let names: BTreeSet<_> = texts.filter_map(|text| BareJid::new(text).ok()).collect();
+        let gone = self.gone(&names).await?;
+
+        for name in &gone {
+            plan.note(domain, format!("{name} is no administrator any more, because the name is free or has a new holder."));
+        }
+        Ok(names.difference(&gone).map(|name| name.as_str()).collect())
+    }
+
+    /// The saved rules of a domain that has none.
+    async fn missing_rules(&self, name: &str) -> Result<Option<RuleList>, BackupError> {
+        let Some(row) = self.missing(RULES.table, CLUSTER, self.saved.all(name, RULES.table)?).await?.pop() else {
+            return Ok(None);
+        };
+
+        let unusable = |why: String| refused(format!("the saved rules of {name} cannot be used ({why}). Use an earlier backup"));
+        let saved = serde_json::from_slice(&row.value).map_err(|error| unusable(error.to_string()))?;
+        RuleList::new(name, saved).map(Some).map_err(unusable)
+    }
+
+    /// Restores the index of the imported files whose uploader is unknown.
+    async fn files_without_account(&self, name: &str, plan: &mut Plan) -> Result<(), BackupError> {
+        let mut rows = self.saved.rows(name, UPLOADS.table);
+
+        while let Some(batch) = rows.next_batch()? {
+            let missing = self.missing(UPLOADS.table, name, batch).await?;
+            plan.count(UPLOADS.name, missing.len());
+            self.write(missing.into_iter().map(|row| row.into_write(UPLOADS.table, name)).collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores the missing groups of the chosen domains, and the memberships of the `accepted` accounts.
+    /// `accepted` has the addresses that were not refused.
+    pub(super) async fn groups(&self, accepted: &BTreeSet<BareJid>, plan: &mut Plan) -> Result<(), BackupError> {
+        let mut created = BTreeSet::new();
+        for (domain, record) in &self.scope.domains {
+            for row in self.missing(GROUPS.table, domain, self.saved.all(domain, GROUPS.table)?).await? {
+                let id = GroupId::new(domain, &row.field);
+                let Some(group) = self.returning_group(&id, &row, record.is_some(), accepted, plan) else { continue };
+                plan.count(GROUPS.name, 1);
+                if !self.is_dry_run {
+                    groups::put(&self.target.host, &id, &group).await.map_err(|error| failed(&id, &error))?;
+                }
+                created.insert(id);
+            }
+        }
+
+        for owner in self.saved.owners(GROUP_MEMBERS.table) {
+            let Some(id) = owner.split_once('/').map(|(domain, id)| GroupId::new(domain, id)) else { continue };
+            self.members(&id, created.contains(&id), accepted, plan).await?;
+        }
+        Ok(())
+    }
+
+    /// The settings with which a group returns. `None`: it does not return.
+    fn returning_group(
+        &self,
+        id: &GroupId,
+        saved: &Row,
+        is_domain_new: bool,
+        accepted: &BTreeSet<BareJid>,
+        plan: &mut Plan,
+    ) -> Option<Group> {
+        let Ok(mut group) = serde_json::from_slice::<Group>(&saved.value) else {
+            plan.note(id, "The backup has a damaged record of this group.");
+            return None;
+        };
+        if group.is_from_directory {
+            plan.note(id, "The synchronisation with the directory creates this group again, without its rooms.");
+            return None;
+        }
+
+        if group.role.take_if(|role| !is_domain_new || *role != Role::DomainAdmin).is_some() {
+            plan.note(id, "The group returns without its role. Check its members, and give it the role again.");
+        }
+        for room in std::mem::take(&mut group.rooms) {
+            match accepted.contains(&room) {
+                true => drop(group.rooms.insert(room)),
+                false => plan.note(id, format!("The group returns without the room {room}, which this restore does not bring.")),
+            }
+        }
+
+        let checked = group.check(id, &self.config.options);
+        checked.map_err(|error| plan.note(id, format!("The group does not return. {error}"))).ok().map(|()| group)
+    }
+
+    /// Adds the missing members of a group. `is_created`: this run has restored the group.
+    async fn members(
+        &self,
+        id: &GroupId,
+        is_created: bool,
+        accepted: &BTreeSet<BareJid>,
+        plan: &mut Plan,
+    ) -> Result<(), BackupError> {
+        let (host, owner) = (&self.target.host, id.to_string());
+        let present = groups::get(host, id).await?;
+        if !is_created && present.as_ref().is_none_or(|group| group.is_from_directory) {
+            return Ok(());
+        }
+        let is_open = is_created || present.is_some_and(|group| group.role.is_none());
+
+        let mut rows = self.saved.rows(&owner, GROUP_MEMBERS.table);
+        while let Some(batch) = rows.next_batch()? {
+            let member = |row: Row| {
+                let address = BareJid::stored(&row.field).ok().filter(|it| accepted.contains(it))?;
+                Some(Member { address, name: String::from_utf8(row.value).ok().filter(|name| !name.is_empty()) })
+            };
+            let missing = self.missing(GROUP_MEMBERS.table, &owner, batch).await?;
+            let members: Vec<_> = missing.into_iter().filter_map(member).collect();
+
+            if !is_open {
+                for Member { address, .. } in &members {
+                    plan.note(address, format!("It does not join the group {id} again, because that group gives a role."));
+                }
+                continue;
+            }
+            plan.count(GROUP_MEMBERS.name, members.len());
+            if !self.is_dry_run && !members.is_empty() {
+                groups::change_members(host, id, &members, &[]).await.map_err(|error| failed(id, &error))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,42 @@
+//! Takes the roster item of an account that has returned from a backup: see [`crate::accounts::restored_contacts`].
+
+use super::{Generation, Session};
+use crate::accounts::restored_contacts::RestoredContact;
+use crate::machine::Step;
+use crate::stanza::{PresenceType, Stanza};
+
+impl Session {
+    /// Handles and confirms one recorded item.
+    pub(super) fn restore_contact(&mut self, restored: &RestoredContact, step: &mut Step<'_, Self>) {
+        let generation = self.features.get::<Generation>().map(|generation| generation.0);
+
+        if self.exists && generation == restored.receiver_generation {
+            match restored.account == self.address {
+                true => self.repeat_requests(step),
+                false => self.reconnect(restored, step),
+            }
+        }
+        step.persist(vec![restored.confirmation(&self.address)]);
+    }
+
+    /// Adds the item, unless the user has blocked the account or has another item. The account then learns the subscriptions.
+    fn reconnect(&mut self, RestoredContact { account, item, .. }: &RestoredContact, step: &mut Step<'_, Self>) {
+        if step.features.hides_presence(self, account) {
+            return;
+        }
+        if self.roster.personal(account).is_none() && !self.is_roster_full(step) {
+            let request = self.requests.get(account).filter(|_| !item.from).cloned();
+            self.persist_contact(account.clone(), Some(item.clone()), request, step);
+        }
+
+        let state = self.subscription_state(account);
+        if state.from {
+            self.approve(account, step);
+            self.send_presence_to(account, step);
+        }
+        if state.to || state.ask {
+            let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
+            step.route(request.with_to(account.clone()));
+        }
+    }
+}
