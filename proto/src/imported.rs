@@ -8,7 +8,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::registries::Registries;
-use crate::runtime_settings::SETTINGS;
+use crate::runtime_settings::{NodeBroadcast, SETTINGS};
 use crate::sasl::{Hash, Keys};
 use crate::store::{Codec, Select, Write, table};
 
@@ -79,6 +79,11 @@ impl Imported {
     /// The write that stores the rules. Running nodes read it within a minute.
     pub fn write(&self, domain: &str) -> Write {
         SETTINGS.with(Codec::JSON).set(domain, FIELD, self)
+    }
+
+    /// The message with which running nodes apply the stored rules at once.
+    pub fn broadcast(&self, domain: &str) -> NodeBroadcast {
+        NodeBroadcast::Changed(domain.into(), FIELD.into(), serde_json::to_string(self).ok().map(Into::into))
     }
 
     /// The address that `name@domain` means, if the old server spelled the name differently.

@@ -25,6 +25,7 @@ pub mod imported;
 pub mod invitations;
 pub mod lists;
 pub mod machine;
+pub mod maintenance;
 pub mod networks;
 #[cfg(feature = "next-version")]
 pub mod next;

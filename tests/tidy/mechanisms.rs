@@ -21,7 +21,6 @@ const SINGLE_SWAPS: &[&str] = &[
     "proto/store/",
     "proto/src/accounts/stored.rs",
     "proto/src/site/homes/stored.rs",
-    "node/import/writer/src/target.rs",
     "node/admin/src/totp.rs",
 ];
 

@@ -16,7 +16,7 @@ use muster_proto::store::StoreError;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, input};
+use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, input, maintenance};
 use crate::other_sites::{Lookup, Residence};
 use crate::runtime::mailbox::Envelope;
 
@@ -52,8 +52,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn load_since(&mut self, since: Instant, ctx: &mut Context<Self>) {
         let (providers, address) = (self.context.providers.clone(), self.address.clone());
+        let queries = M::load(&address);
+        let states = maintenance::position::<M>(&queries);
         let replies = async move {
-            let queries = M::load(&address);
             if M::IS_ACCOUNT {
                 return providers.read_account(&address, queries).await;
             }
@@ -62,6 +63,11 @@ impl<M: EntityKind> EntityActor<M> {
             Ok(parts.await?.into_iter().flatten().collect())
         };
         ctx.spawn(replies.into_actor(self).map(move |replies, owner, ctx| {
+            let states = replies.as_ref().ok().zip(states).and_then(|(replies, at)| replies.get(at));
+            if let Some(mark) = states.and_then(maintenance::mark_in) {
+                return owner.refuse_in_maintenance(mark, ctx);
+            }
+
             let may_retry =
                 matches!(replies, Err(StoreError::Unavailable(_))) && since.elapsed() < LOAD_TIME_MAX;
             if M::IS_ACCOUNT && may_retry && owner.keep_room_messages() {

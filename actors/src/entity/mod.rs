@@ -27,6 +27,7 @@ mod idle;
 mod inbox;
 mod lifecycle;
 mod limits;
+mod maintenance;
 pub mod memory;
 mod passivation;
 mod poison;

@@ -12,6 +12,7 @@ mod gauges;
 mod leaving;
 mod listeners;
 mod lists;
+mod maintenance;
 mod members;
 pub(crate) mod queued_messages;
 mod reload;

@@ -1,20 +1,23 @@
 //! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they tell the operator.
 
+use std::cell::RefCell;
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use jid::BareJid;
 use muster_actors::storage::{self, Storage};
 use muster_cluster::ProcessLock;
 use muster_import::{Progress, Source};
 use muster_import_writer::mechanisms::{self, KeyCounts};
 use muster_import_writer::parts::{self, Chunk};
 use muster_import_writer::report::Report;
-use muster_import_writer::{FileWriter, ImportError, Installation, Settings};
+use muster_import_writer::{Cancelled, FileWriter, ImportError, Installation, Settings};
 use muster_proto::imported::Imported;
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
@@ -26,10 +29,8 @@ use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
 use super::serve::is_store_missing;
-use super::user::{open_store, with_users};
-use super::{
-    ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure,
-};
+use super::user::{open_store, with_store, with_users};
+use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output, paced_output, to_failure};
 use muster_admin::backup::files::FileStore;
 use muster_admin::users::UserError;
 use muster_config::{Config, Kind, Service};
@@ -43,17 +44,20 @@ const EXIT_SOURCE: u8 = 65;
 const CHUNKS_MAX: usize = 2;
 
 const EXIT_CODES: &str = "Exit codes: 0 if the import is complete, also if something was left out. 64 for an error in the \
-configuration, 65 if the source cannot be read, 69 for an unavailable store, 75 if a node or another import is running, \
-and 1 if --strict finds something left out. After any failure, the same command continues the import.";
+configuration, 65 if the source cannot be read or is damaged, 69 for an unavailable store or cluster and if another import is \
+running, and 1 if --strict finds something left out. After any failure, the same command continues the import.";
 
 /// The options of `muster import`.
 #[derive(Args)]
 #[command(after_help = EXIT_CODES)]
 pub(super) struct Import {
     /// The unpacked data: a directory, a file, or the URL of a database (postgres://…)
-    #[arg(value_name = "PATH")]
-    source: String,
-    /// Write nothing; only show what an import would do. The nodes may be running
+    #[arg(value_name = "PATH", required_unless_present = "cancel")]
+    source: Option<String>,
+    /// Import only this domain, account or room. Can be repeated
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+    only: Vec<BareJid>,
+    /// Write nothing; only show what an import would do
     #[arg(long)]
     dry_run: bool,
     /// The file for the list of everything left out [default: import-report.txt in the data directory]
@@ -68,6 +72,12 @@ pub(super) struct Import {
     /// Remove what an earlier import brought and PATH lacks, even if PATH is damaged or lacks most accounts
     #[arg(long)]
     remove_missing: bool,
+    /// Import what can be read of a damaged source. Accounts can be incomplete then
+    #[arg(long)]
+    allow_damaged: bool,
+    /// Give up the interrupted import or restore of this domain: erase its new accounts and rooms, and return the others to service
+    #[arg(long, value_name = "DOMAIN", value_parser = parse_address, conflicts_with_all = ["source", "only", "dry_run"])]
+    cancel: Option<BareJid>,
     /// End with exit code 1 if anything was left out
     #[arg(long)]
     strict: bool,
@@ -75,57 +85,79 @@ pub(super) struct Import {
     file: ConfigFile,
 }
 
+fn parse_address(text: &str) -> Result<BareJid, String> {
+    BareJid::new(text).map_err(|error| error.to_string())
+}
+
 impl From<ImportError> for Failure {
     fn from(error: ImportError) -> Self {
         let code = match error {
-            ImportError::Source(_) => EXIT_SOURCE,
-            ImportError::Busy(_) => EXIT_REPLACED,
-            ImportError::Store(_) | ImportError::File(_) => EXIT_UNAVAILABLE,
+            ImportError::Source(_) | ImportError::Damaged(_) => EXIT_SOURCE,
+            ImportError::Refused(_) | ImportError::Store(_) | ImportError::File(_) => EXIT_UNAVAILABLE,
         };
         Self::Exit(code, error.to_string())
     }
 }
 
 /// The server that a configuration describes.
-struct ConfiguredServer<'a>(&'a Config);
+pub(super) struct ConfiguredServer<'a> {
+    config: &'a Config,
+    /// Asks a node for the delay of users. The first use looks for that node.
+    users_delay: RefCell<Option<Box<dyn FnMut() -> Duration + 'a>>>,
+}
+
+impl<'a> ConfiguredServer<'a> {
+    pub(super) fn new(config: &'a Config) -> Self {
+        Self { config, users_delay: RefCell::default() }
+    }
+}
 
 impl Installation for ConfiguredServer<'_> {
     fn options(&self) -> &Options {
-        &self.0.options
+        &self.config.options
     }
 
     fn iterations(&self) -> u32 {
-        self.0.auth.iterations
+        self.config.auth.iterations
     }
 
     fn has_account_sources(&self, domain: &str) -> bool {
-        self.0.account_sources.contains_key(domain)
+        self.config.account_sources.contains_key(domain)
     }
 
     fn serves_uploads_at(&self, host: Option<&str>) -> bool {
-        self.0.listeners.iter().any(|it| it.kind == Kind::Upload || it.services().contains(&Service::Upload))
-            && host == self.0.upload.host().as_deref()
+        self.config
+            .listeners
+            .iter()
+            .any(|it| it.kind == Kind::Upload || it.services().contains(&Service::Upload))
+            && host == self.config.upload.host().as_deref()
     }
 
     fn process_lock(&self) -> Option<ProcessLock> {
-        data_dir::inspect_lock(self.0)
+        data_dir::inspect_lock(self.config)
+    }
+
+    fn users_delay(&self) -> Duration {
+        let mut ask = self.users_delay.borrow_mut();
+        ask.get_or_insert_with(|| Box::new(paced_output::users_delay(self.config)))()
     }
 
     fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {
-        if !self.0.secret_file().exists() {
+        if !self.config.secret_file().exists() {
             if is_dry_run {
                 return Ok([0; 32]);
             }
-            DataDir::open(self.0).map_err(|error| error.to_string())?;
+            DataDir::open(self.config).map_err(|error| error.to_string())?;
         }
-        let secret = server_secret(self.0).map_err(|error| error.to_string())?;
+        let secret = server_secret(self.config).map_err(|error| error.to_string())?;
         Ok(muster_proto::secret::derive(&secret.login_key, "import"))
     }
 
     fn file_writer(&self) -> Result<FileWriter, String> {
-        let store = FileStore::of(self.0).map_err(|error| error.to_string())?.ok_or("uploads are off")?;
+        let store =
+            FileStore::of(self.config).map_err(|error| error.to_string())?.ok_or("uploads are off")?;
         if let FileStore::Directory(_) = store {
-            FileDirectory::open(&self.0.upload.directory, self.0.upload.days_max)
+            FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max)
                 .map_err(|error| error.to_string())?;
         }
         Ok(Arc::new(move |location, mut file| {
@@ -137,6 +169,9 @@ impl Installation for ConfiguredServer<'_> {
 
 pub(super) fn run(options: &Import) -> Result<(), Failure> {
     let config = options.file.load()?;
+    if let Some(domain) = &options.cancel {
+        return cancel(&config, domain);
+    }
     let style = ProgressStyle::with_template("{msg:9} {wide_bar} {percent:>3} %, {elapsed} so far")
         .map_err(to_failure)?;
     // The bar is hidden unless standard error is a terminal.
@@ -157,12 +192,18 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
         (None, None) => Box::new(BufWriter::new(AboveBar(bar.clone()))),
     });
     let format = source.split(" at ").next().unwrap_or_default().to_owned();
-    let settings = Settings { is_dry_run: options.dry_run, removes_missing: options.remove_missing, format };
+    let settings = Settings {
+        is_dry_run: options.dry_run,
+        removes_missing: options.remove_missing,
+        allows_damage: options.allow_damaged || options.remove_missing,
+        only: options.only.iter().cloned().collect(),
+        format,
+    };
     block_on(async {
         let storage = open(&config, options.dry_run).await?;
         let progress = |progress| show(&bar, "importing", progress);
         let outcome = muster_import_writer::run(
-            &ConfiguredServer(&config),
+            &ConfiguredServer::new(&config),
             settings,
             storage.clone(),
             chunks,
@@ -177,13 +218,28 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     conclude(options, report, path.as_deref())
 }
 
+fn cancel(config: &Config, domain: &BareJid) -> Result<(), Failure> {
+    drop_privileges(config)?;
+    let config = super::settings::with_stored(config);
+    let server = ConfiguredServer::new(&config);
+    let Cancelled { erased, kept } = with_store(&config, async |storage| {
+        Ok(muster_import_writer::cancel(&server, storage, domain.as_str()).await?)
+    })?;
+
+    output::json(&json!({ "erased": erased, "kept": kept }));
+    say!(
+        "The work on {domain} is cancelled. {erased} new addresses are erased, and {kept} others are in service again."
+    );
+    Ok(())
+}
+
 /// Opens the source on a new thread, which then reads it. Returns the description of the source.
 fn start_reading(
     options: &Import,
     bar: ProgressBar,
 ) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
     let (location, domain, uploads) =
-        (options.source.clone(), options.domain.clone(), options.uploads.clone());
+        (options.source.clone().unwrap_or_default(), options.domain.clone(), options.uploads.clone());
     let ((sender, chunks), (opened, description)) = (mpsc::channel(CHUNKS_MAX), std::sync::mpsc::channel());
     let read = move || {
         let source = match Source::open(
@@ -326,8 +382,7 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
     let config = options.file.load()?;
     drop_privileges(&config)?;
     let totals = with_users(&config, async |users| {
-        let domain =
-            jid::BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
+        let domain = BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
         let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
         if let Some(table) = SITES.get(CLUSTER).read(&users.host).await?
             && let Some(refusal) = options.refusal(&table)

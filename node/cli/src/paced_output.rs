@@ -24,12 +24,17 @@ pub(super) struct PacedOutput<W, F> {
 
 /// An output whose pace follows the node of this configuration, or else a seed node. Without a running node, it never pauses.
 pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut() -> Duration> {
+    PacedOutput { output, delay: users_delay(config), step_began: Instant::now() }
+}
+
+/// A function that asks the node of this configuration, or else a seed node, for the delay of users' work. It blocks for up to a second.
+pub(super) fn users_delay(config: &Config) -> impl FnMut() -> Duration {
     let node = Remote::find(config).ok().flatten().map(|node| node.with_timeout(STEP));
     let mut seed = node.is_none().then(|| find_seed(config)).flatten();
     if node.is_none() && seed.is_none() && !config.cluster.seeds.is_empty() {
         eprintln!("warning: no node answers, so this command does not slow down while users wait");
     }
-    let delay = move || {
+    move || {
         let began = Instant::now();
         let delay = node.as_ref().map_or_else(|| delay_in_metrics(seed?), delay_in_status);
         // An overloaded node does not answer in time. One that has ended refuses at once.
@@ -38,8 +43,7 @@ pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut(
             seed = find_seed(config).or(seed);
         }
         delay.unwrap_or(delay_of_answer)
-    };
-    PacedOutput { output, delay, step_began: Instant::now() }
+    }
 }
 
 fn delay_in_status(node: &Remote) -> Option<Duration> {

@@ -216,6 +216,9 @@ pub enum AccountError {
     /// The account is under a legal hold.
     #[error("{}", crate::archive::HELD)]
     Held,
+    /// An import or a restore writes the data of the address: see [`crate::maintenance`].
+    #[error("The data of this address is being imported or restored. Please try again later.")]
+    InMaintenance,
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -256,7 +259,7 @@ impl From<AccountError> for StanzaError {
             | AccountError::HasRole
             | AccountError::ReadOnly
             | AccountError::DisabledBySource => Condition::NotAllowed,
-            AccountError::NotPurged => Condition::ResourceConstraint,
+            AccountError::NotPurged | AccountError::InMaintenance => Condition::ResourceConstraint,
             // These errors can follow a write of the operation.
             AccountError::Busy | AccountError::Unconfirmed | AccountError::Site(_) => {
                 unknown_outcome().condition

@@ -15,6 +15,7 @@ use super::{Operation, records, rights};
 use crate::groups;
 use crate::hooks::FEATURES;
 use crate::machine::{Order, Timestamp};
+use crate::maintenance;
 use crate::options::HostKind;
 use crate::pubsub::{PUBSUB_MEMBERSHIPS, PUBSUB_USAGE};
 use crate::room::{MEMBERSHIPS, PERSISTENT_ROOMS};
@@ -88,6 +89,7 @@ pub(super) async fn record_and_close(
     if host.options().is_held(address) {
         return Err(AccountError::Held);
     }
+    maintenance::check(host, address).await?;
     // The record comes first, because a batch is atomic only within one slot.
     host.write(vec![record_write(address)]).await?;
     let mut writes = records::closing_writes(address);
@@ -168,6 +170,7 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
 
 /// Removes the data that a node does not need to complete the removal later.
 async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
+    maintenance::check(host, address).await?;
     let needed = [ROSTER.name, REQUESTS.name, FEATURES.name];
     if host.exists(address).await?.is_some() {
         return Ok(());
@@ -180,7 +183,10 @@ async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid
 }
 
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
+///
+/// Each creation begins with this call, so it fails too while the name is in maintenance.
 pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
+    maintenance::check(host, address).await?;
     if !is_recorded(host, address).await? {
         return Ok(());
     }

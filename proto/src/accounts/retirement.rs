@@ -42,6 +42,7 @@ pub(super) async fn retire(host: &impl AccountEnvironment, address: &BareJid, id
         if host.options().is_held(address) {
             return Err(AccountError::Held);
         }
+        crate::maintenance::check(host, address).await?;
         let target = retired_address(address, &old).ok_or(AccountError::Unknown)?;
         match mirror::read(host, &target).await? {
             None => {

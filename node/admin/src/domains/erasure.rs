@@ -12,6 +12,7 @@ use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Next, Singleton};
 use muster_import_writer::IMPORTS;
+use muster_import_writer::jobs::JOBS;
 use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation, REMOVALS};
 use muster_proto::audit;
@@ -125,6 +126,12 @@ impl Erasure<'_> {
             return Err(unfinished("a node has not confirmed the removal"));
         }
         self.check()?;
+        // A command that begins its job after this query finds that the domain is being removed.
+        if JOBS.contains(CLUSTER, name).read(&host).await? {
+            return Err(unfinished(format!(
+                "an import or a restore is unfinished; wait for its end, or run `muster import --cancel {name}`"
+            )));
+        }
         if is_primary {
             groups::remove_all(&host, name).await.map_err(unfinished)?;
             rules::store(&host, &RuleList::new(name, vec![]).map_err(unfinished)?).await?;

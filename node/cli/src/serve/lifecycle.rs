@@ -164,6 +164,7 @@ async fn start_tasks(
     muster_runtime::resources::watch(system.clone(), config.node.data.clone());
     system.maintain_lists();
     system.check_sleeping_accounts();
+    system.serve_maintenance_requests();
     if let Some(file) = &config.cluster.members_file {
         members_file::remove_unlisted(system.clone(), file.clone());
     }

@@ -24,10 +24,10 @@ pub(super) const LOGIN: &str = "login";
 pub(super) const REMOVED_HERE: &str =
     "It was removed on Muster after an earlier import, and does not come back.";
 pub(super) const EXISTS_HERE: &str = "Muster has an account of this name that no import created. It gets no data, contacts \
-    or rights of the old account. If both belong to one user, remove it with `muster user remove`, start and stop a node, \
+    or rights of the old account. If both belong to one user, remove it with `muster user remove` while a node runs, \
     and import again.";
 const BEING_REMOVED: &str =
-    "An earlier account of this name is being removed. Start and stop a node, and import again.";
+    "An earlier account of this name is being removed. Import again when a running node has finished that.";
 const TOO_MANY_ITERATIONS: &str =
     "Its keys have more than a million iterations, so login attempts could overload a node.";
 const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
@@ -64,6 +64,15 @@ struct Login {
     /// A digest of the fingerprint of the stored keys.
     stored: u64,
     is_disabled: bool,
+}
+
+/// The decision about the credentials of an account.
+enum LoginChange {
+    /// The account is left out for this reason.
+    Refused(&'static str),
+    /// The account is new. Its keys are costly, so they are derived only when its name is reserved.
+    NeedsMaintenance,
+    Writes(Outcome, Vec<Write>),
 }
 
 /// The keys as the source has them.
@@ -106,32 +115,29 @@ impl Import<'_> {
             }
         };
         self.update_owner(&address, |_| {});
-        let (before, fields) = try_join!(
-            self.target.read(CREDENTIALS.raw().get(&address)),
-            self.target.read(ledger::Ledger::select(address.as_str()))
-        )?;
-        let (current, login) =
-            (before.as_ref().map(|json| stored::decode(&address, json)), fields.get::<Login>(LOGIN)?);
-        let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
-        let is_external = is_mirrored || self.has_sources(address.domain().as_str());
-        let written = match (&current, login) {
-            _ if account.credentials.is_none() && !is_external => Err(NO_PASSWORD),
-            _ if has_too_many_iterations(&account) => Err(TOO_MANY_ITERATIONS),
-            (None, _) => self.create(&address, &account).await?,
-            (Some(current), Some(login)) => {
-                Ok(self.update(&address, &account, (current, before), login).await?)
-            }
-            (Some(current), None) if self.is_replacement(&address, current).await? => Err(REMOVED_HERE),
-            (Some(_), None) if is_mirrored && account.credentials.is_none() => Ok(self.adopt(&address)),
-            (Some(_), None) => Err(EXISTS_HERE),
-        };
-        let mut writes = match written {
-            Ok(writes) => writes,
-            Err(reason) => {
-                self.refuse(Kind::Account, &address, reason);
-                return Ok(());
+        let (fields, outcome, mut writes) = loop {
+            let may_write = self.target.may_write(&address);
+            let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
+            match self.login_change(&address, &account, fields.get(LOGIN)?).await? {
+                LoginChange::Refused(reason) => {
+                    if may_write {
+                        self.target.end_maintenance(std::slice::from_ref(&address)).await?;
+                    }
+                    self.refuse(Kind::Account, &address, reason);
+                    return Ok(());
+                }
+                LoginChange::Writes(outcome, writes) if may_write || writes.is_empty() => {
+                    break (fields, outcome, writes);
+                }
+                // A user can register, change or remove the account until its maintenance begins. So the decision is repeated.
+                LoginChange::Writes(..) | LoginChange::NeedsMaintenance => {
+                    self.target.begin_maintenance(std::slice::from_ref(&address)).await?;
+                }
             }
         };
+        self.report.count(Kind::Account, outcome, 1);
+        let is_new = outcome == Outcome::New;
+
         let (units, profile) = self.account_units(&address, &mut account);
         let profile =
             (profile != (None, None)).then(|| self.spool.borrow_mut().push(&profile)).transpose()?;
@@ -142,15 +148,40 @@ impl Import<'_> {
             .then(|| self.spool.borrow_mut().push(&(&account.roster, &account.requests)))
             .transpose()?;
         self.update_owner(&address, |owner| {
-            (owner.is_new, owner.profile, owner.contacts) = (current.is_none(), profile, contacts);
+            (owner.is_new, owner.profile, owner.contacts) = (is_new, profile, contacts);
             owner.has_open_nodes = profile.is_some() || fields.sections.contains_key(ledger::NODES);
             owner.has_open_offline = fields.sections.contains_key(ledger::OFFLINE);
         });
-        let section = fields.get(ledger::DATA)?.filter(|_| current.is_some()).unwrap_or_default();
+        let section = fields.get(ledger::DATA)?.filter(|_| !is_new).unwrap_or_default();
         let owner = (&address, address.as_str());
-        writes.extend(self.merge(owner, (ledger::DATA, section), units, current.is_none()).await?);
+        writes.extend(self.merge(owner, (ledger::DATA, section), units, is_new).await?);
         self.target.write(address.as_str(), writes);
         Ok(())
+    }
+
+    /// Compares the login in the source with the stored account. `login` is that of the last run.
+    async fn login_change(
+        &self,
+        address: &BareJid,
+        account: &Account,
+        login: Option<Login>,
+    ) -> Result<LoginChange> {
+        let before = self.target.read(CREDENTIALS.raw().get(address)).await?;
+        let current = before.as_ref().map(|json| stored::decode(address, json));
+        let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
+        let is_external = is_mirrored || self.has_sources(address.domain().as_str());
+
+        Ok(match (&current, login) {
+            _ if account.credentials.is_none() && !is_external => LoginChange::Refused(NO_PASSWORD),
+            _ if has_too_many_iterations(account) => LoginChange::Refused(TOO_MANY_ITERATIONS),
+            (None, _) => self.create(address, account).await?,
+            (Some(current), Some(login)) => self.update(address, account, (current, before), login).await?,
+            (Some(current), None) if self.is_replacement(address, current).await? => {
+                LoginChange::Refused(REMOVED_HERE)
+            }
+            (Some(_), None) if is_mirrored && account.credentials.is_none() => self.adopt(address),
+            (Some(_), None) => LoginChange::Refused(EXISTS_HERE),
+        })
     }
 
     /// Whether the source has a usable record of this account.
@@ -188,11 +219,7 @@ impl Import<'_> {
     }
 
     /// The writes that create an account, or the reason against it.
-    async fn create(
-        &self,
-        address: &BareJid,
-        account: &Account,
-    ) -> Result<std::result::Result<Vec<Write>, &'static str>> {
+    async fn create(&self, address: &BareJid, account: &Account) -> Result<LoginChange> {
         let host = &self.target.host;
         let (listing, is_being_removed, generation) = try_join!(
             self.listing(address),
@@ -200,11 +227,15 @@ impl Import<'_> {
             patiently(async || accounts::removed_at(host, address).await)
         )?;
         if listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at)) {
-            return Ok(Err(REMOVED_HERE));
+            return Ok(LoginChange::Refused(REMOVED_HERE));
         }
         if is_being_removed {
-            return Ok(Err(BEING_REMOVED));
+            return Ok(LoginChange::Refused(BEING_REMOVED));
         }
+        if !self.target.may_write(address) {
+            return Ok(LoginChange::NeedsMaintenance);
+        }
+
         let mut new =
             Credentials { generation, disabled: account.is_disabled, ..self.keys(address, account).await };
         if account.credentials.is_none() {
@@ -222,14 +253,13 @@ impl Import<'_> {
             LOGIN,
             &Login { source, stored, is_disabled: new.disabled },
         ));
-        self.report.count(Kind::Account, Outcome::New, 1);
-        Ok(Ok(writes))
+        Ok(LoginChange::Writes(Outcome::New, writes))
     }
 
     /// The writes that give the data of a user to the account that a directory has made.
-    fn adopt(&self, address: &BareJid) -> Vec<Write> {
-        self.report.count(Kind::Account, Outcome::Changed, 1);
-        vec![self.listing_write(address), ledger::write(address.as_str(), LOGIN, &Login::default())]
+    fn adopt(&self, address: &BareJid) -> LoginChange {
+        let login = ledger::write(address.as_str(), LOGIN, &Login::default());
+        LoginChange::Writes(Outcome::Changed, vec![self.listing_write(address), login])
     }
 
     /// The writes that apply a new password or state of the source. A password that was changed on Muster stays.
@@ -239,7 +269,7 @@ impl Import<'_> {
         account: &Account,
         (current, before): (&Credentials, Option<Vec<u8>>),
         old: Login,
-    ) -> Result<Vec<Write>> {
+    ) -> Result<LoginChange> {
         let (mut login, mut new) = (old, current.clone());
         let source = self.digest(address, account);
         if source != old.source && current.external.is_none() {
@@ -263,12 +293,7 @@ impl Import<'_> {
             writes.extend(records::login_removals(address));
             writes.extend(writes_of(address, Change::Mirror(&new, Some(current)), before));
         }
-        self.report.count(
-            Kind::Account,
-            if new == *current { Outcome::Unchanged } else { Outcome::Changed },
-            1,
-        );
-        Ok(writes)
+        Ok(LoginChange::Writes(if new == *current { Outcome::Unchanged } else { Outcome::Changed }, writes))
     }
 
     /// A keyed digest of the password or the keys in the source.

@@ -36,7 +36,7 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
 impl Import<'_> {
     /// Merges the contacts and subscription requests of all accounts. Only now is it known which local names have an account.
     pub(super) async fn merge_contacts(&self) -> Result {
-        self.target.settle().await?;
+        self.target.flush().await?;
         let mut open: Vec<_> = self
             .owners
             .borrow()

@@ -56,6 +56,11 @@ impl Import<'_> {
             Ok(file) => file,
             Err(error) => return leave_out(&format!("It cannot be read: {error}.")),
         };
+        if let Some(account) = BareJid::stored(&owner).ok().filter(|it| it.node().is_some())
+            && !self.take_out_of_service(&account).await?
+        {
+            return leave_out("Its account was removed on Muster.");
+        }
         if self.target.begin().await? {
             self.copy(location, file).await.map_err(ImportError::File)?;
         }
@@ -74,7 +79,7 @@ impl Import<'_> {
     }
 
     /// The domain whose erasure deletes a file without a local uploader. The names in the source or its only domain show it.
-    fn domain_of(&self, source: &Upload) -> Option<String> {
+    pub(super) fn domain_of(&self, source: &Upload) -> Option<String> {
         let find = |host: &str| self.options().domains.find(host).map(|(domain, _)| domain.name.clone());
         let (uploader, host) =
             (source.uploader.as_ref().map(|it| it.domain.as_str()), source.host.as_deref());

@@ -34,7 +34,7 @@ impl From<GroupError> for ImportError {
     fn from(error: GroupError) -> Self {
         match error {
             GroupError::Store(error) => error.into(),
-            other => Self::Busy(other.to_string()),
+            other => Self::Refused(other.to_string()),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Import<'_> {
         }
         // The members must exist, and the ledger must claim the group before it exists.
         self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &old)]);
-        self.target.settle().await?;
+        self.target.flush().await?;
         if let Some(settings) = new.settings.as_ref().filter(|_| new.settings != old.settings) {
             groups::put(host, &id, settings).await?;
         }

@@ -18,7 +18,7 @@ use super::report::{Kind, Outcome};
 use super::{Import, Result};
 
 table! {
-    /// The imported addresses of a domain or a service. The owner `import` has the lock of imports as a document.
+    /// The imported addresses of a domain or a service.
     pub IMPORTS: Map<BareJid, Listing> = "imports", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
@@ -82,6 +82,16 @@ impl Ledger {
     pub fn select(owner: &str) -> Select<Self> {
         let owner = owner.to_owned();
         IMPORTED.all(&owner).map(|sections| Self { owner, sections: BTreeMap::from_iter(sections) })
+    }
+
+    /// The values that imports have written, with their digests.
+    pub fn places(&self) -> Result<BTreeMap<Location, u64>> {
+        let mut places = BTreeMap::new();
+        for name in [DATA, CONTACTS, NODES, OFFLINE] {
+            places
+                .extend(self.get::<Section>(name)?.unwrap_or_default().into_values().flat_map(|unit| unit.2));
+        }
+        Ok(places)
     }
 
     pub fn get<T: Serialize + DeserializeOwned + 'static>(&self, name: &str) -> Result<Option<T>> {
@@ -198,6 +208,17 @@ impl Import<'_> {
         Ok(true)
     }
 
+    /// As [`Import::is_untouched`], and the answer stays true, because the owner is out of service then.
+    async fn may_replace(&self, owner: &BareJid, versions: [Option<&Unit>; 2]) -> Result<bool> {
+        if !self.target.may_write(owner)
+            && !(self.is_untouched(owner.as_str(), versions).await?
+                && self.take_out_of_service(owner).await?)
+        {
+            return Ok(false);
+        }
+        self.is_untouched(owner.as_str(), versions).await
+    }
+
     /// Merges the units of the source into the store, and counts them. Returns the writes, with that of the ledger.
     ///
     /// `is_new`: the store has nothing of this owner. `label` names the owner in the report.
@@ -226,7 +247,7 @@ impl Import<'_> {
             let old = section.get(&name);
             let outcome = match (old, &new) {
                 (Some(old), Some(new)) if old.2 == new.2 => Outcome::Unchanged,
-                _ if !is_new && !self.is_untouched(address, [old, new.as_ref()]).await? => {
+                _ if !is_new && !self.may_replace(owner, [old, new.as_ref()]).await? => {
                     self.report.left_out(kind, 1, format_args!("{label}, {name}"), CHANGED_ON_BOTH);
                     continue;
                 }

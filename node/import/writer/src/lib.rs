@@ -1,15 +1,20 @@
-//! The import of another server's data into the store, while no node runs.
+//! The import of another server's data into the store. Nodes may run meanwhile.
 //!
-//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk to writes, while the store
-//! writes the chunk before it (`target`). The store remembers digests of what was imported (`ledger`). So a run writes only
-//! what the source has changed, an interrupted run needs no other state, and changes that users made here stay.
+//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk to writes, and stores them
+//! through the [`Target`]. The store remembers digests of what was imported (`ledger`). So a run writes only what the source
+//! has changed, an interrupted run continues without a position, and changes that users made here stay.
+//!
+//! An address is out of service from its first change until the end of the run. An address without changes stays in service.
 
 mod accounts;
+mod cancellation;
+mod choice;
 mod contacts;
 mod convert;
 mod damage;
 mod files;
 mod groups;
+pub mod jobs;
 mod ledger;
 pub mod mechanisms;
 mod messages;
@@ -21,12 +26,15 @@ mod rooms;
 mod spool;
 mod target;
 
+pub use cancellation::{Cancelled, cancel};
 pub use ledger::{IMPORTS, Listing};
+pub use target::{Target, patiently};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
@@ -35,15 +43,18 @@ use muster_cluster::ProcessLock;
 use muster_import::{Address, Progress, Skipped};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::{DomainState, Quota};
+use muster_proto::hooks::FEATURES;
+use muster_proto::imported::IMPORTED;
 use muster_proto::options::{HostKind, Options};
-use muster_proto::store::StoreError;
+use muster_proto::room::import::ImportedRoom;
+use muster_proto::store::{FieldRange, StoreError};
 use muster_proto::upload::FileLocation;
 use tokio::sync::mpsc::Receiver;
 
 use self::damage::Damage;
+use self::jobs::JobKind;
 use self::parts::{Chunk, Part};
 use self::report::{Kind, Report};
-use self::target::Target;
 
 /// The number of addresses that the last steps handle at once.
 const CONCURRENT_MAX: usize = 256;
@@ -54,14 +65,19 @@ pub enum ImportError {
     /// The source cannot be read.
     #[error(transparent)]
     Source(#[from] muster_import::Error),
-    /// A node or another import uses the store.
+    /// A part of the source cannot be read, and could belong to any account.
+    #[error(
+        "the source is damaged, so nothing was written. {0} Get a complete copy, or add --allow-damaged to import what can be read"
+    )]
+    Damaged(String),
+    /// The command cannot continue now, for example because another one uses the store. The text says what to do.
     #[error("{0}")]
-    Busy(String),
+    Refused(String),
     /// The store has failed.
-    #[error("{0}. Run the import again: it continues")]
+    #[error("{0}. Run the command again: it continues")]
     Store(#[from] StoreError),
     /// A file or the file store has failed.
-    #[error("{0}. Run the import again: it continues")]
+    #[error("{0}. Run the command again: it continues")]
     File(String),
 }
 
@@ -73,6 +89,10 @@ pub struct Settings {
     pub is_dry_run: bool,
     /// Everything that an earlier import brought and this source lacks is removed, however much it is.
     pub removes_missing: bool,
+    /// The readable part of a damaged source is imported.
+    pub allows_damage: bool,
+    /// The domains, services, accounts and rooms to import. An empty set chooses all.
+    pub only: BTreeSet<BareJid>,
     /// The format of the source. Only a source of the same format removes what an import has written.
     pub format: String,
 }
@@ -92,6 +112,8 @@ pub trait Installation {
     fn serves_uploads_at(&self, host: Option<&str>) -> bool;
     /// The state of the lock on the data directory.
     fn process_lock(&self) -> Option<ProcessLock>;
+    /// The delay of users' work, as a running node reports it. The call can block for a second.
+    fn users_delay(&self) -> Duration;
     /// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
     fn digest_secret(&self, is_dry_run: bool) -> std::result::Result<[u8; 32], String>;
     /// Opens the store of uploaded files.
@@ -120,11 +142,15 @@ struct Owner {
 struct Import<'a> {
     installation: &'a dyn Installation,
     settings: Settings,
-    target: Target,
+    target: Target<'a>,
     report: &'a Report,
     owners: RefCell<HashMap<BareJid, Owner>>,
     /// The domains and services that the source has data for.
     hosts: RefCell<BTreeSet<String>>,
+    /// The members of [`Settings::only`] that the source has data for.
+    found_choices: RefCell<BTreeSet<BareJid>>,
+    /// The addresses of earlier runs that the old server has deleted.
+    removed: RefCell<BTreeSet<BareJid>>,
     /// The shared groups of the source.
     groups: RefCell<BTreeSet<muster_proto::groups::GroupId>>,
     /// The rules of each domain: as stored, and as the imported accounts need them.
@@ -154,7 +180,7 @@ pub async fn run(
     report: &Report,
     progress: impl Fn(Progress),
 ) -> Result {
-    let target = Target::open(installation, storage, settings.is_dry_run).await?;
+    let target = Target::open(installation, storage, JobKind::Import, settings.is_dry_run).await?;
     let secret = installation.digest_secret(settings.is_dry_run).map_err(ImportError::File)?;
     let (owners, hosts, groups, rules, reading_rules, damaged, is_damaged, spool, files) = Default::default();
     let import = Import {
@@ -164,6 +190,8 @@ pub async fn run(
         report,
         owners,
         hosts,
+        found_choices: RefCell::default(),
+        removed: RefCell::default(),
         groups,
         rules,
         reading_rules,
@@ -173,26 +201,32 @@ pub async fn run(
         files,
         secret,
     };
-    let outcome = tokio::select! {
-        outcome = import.work(chunks, progress) => outcome,
-        error = import.target.keep_lock() => Err(error),
-    };
-    outcome.and(import.target.close().await)
+    import.target.run(import.work(chunks, progress)).await
 }
 
 impl Import<'_> {
     async fn work(&self, mut chunks: Receiver<Result<Chunk>>, progress: impl Fn(Progress)) -> Result {
         let mut archives = messages::Archives::default();
+        let mut has_begun = false;
         loop {
             let ended = || ImportError::File("the thread that reads the source has ended".into());
-            let Chunk { skipped, parts, position, is_last, .. } = chunks.recv().await.ok_or_else(ended)??;
+            let Chunk { skipped, mut parts, position, is_last, .. } =
+                chunks.recv().await.ok_or_else(ended)??;
             skipped.iter().for_each(|skipped| self.note_skipped(skipped));
+            // The readers report unreadable parts before the first record.
+            if !has_begun {
+                self.check_damage(&skipped)?;
+            }
+            has_begun |= !parts.is_empty();
+
+            parts.retain(|part| self.includes(part));
             if let Some(Part::Archive(_)) = parts.first() {
                 archives.import(self, parts).await?;
             } else {
                 self.import_parts(parts).await?;
             }
             self.target.flush().await?;
+            self.target.set_progress(position.done, position.total);
             progress(position);
             if is_last {
                 break;
@@ -203,7 +237,72 @@ impl Import<'_> {
         self.remove_missing().await?;
         self.merge_contacts().await?;
         self.warn_about_mechanisms();
-        self.target.settle().await
+        self.warn_about_choices();
+
+        let is_handled =
+            |address: &BareJid| self.owner(address).is_some() || self.removed.borrow().contains(address);
+        for domain in self.target.finish(is_handled).await? {
+            self.report.warn(format!(
+                "An interrupted import has left addresses of {domain} in maintenance, and this run does not include them. {}.",
+                JobKind::Import.advice(&domain)
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses a source that lacks an unknown part, because any account could be incomplete.
+    fn check_damage(&self, skipped: &[Skipped]) -> Result {
+        let unreadable = skipped.iter().find(|skipped| Damage::of(skipped) == Damage::Unknown);
+        match unreadable.filter(|_| !self.settings.allows_damage) {
+            None => Ok(()),
+            Some(_) if self.settings.is_dry_run => {
+                self.report
+                    .warn("The source is damaged. An import refuses it without --allow-damaged.".into());
+                Ok(())
+            }
+            Some(Skipped { what, place, reason }) => {
+                Err(ImportError::Damaged(format!("{what}: {place}: {}.", reason.trim_end_matches('.'))))
+            }
+        }
+    }
+
+    /// Takes an address of an earlier run out of service, so that this run can change it.
+    ///
+    /// Returns `false` if it was removed on Muster since this run has read it. Its name can belong to another user by now.
+    async fn take_out_of_service(&self, address: &BareJid) -> Result<bool> {
+        let owner = self.owner(address).unwrap_or_default();
+        if owner.refusal.is_some() || self.target.may_write(address) {
+            return Ok(owner.refusal.is_none());
+        }
+
+        let addresses = std::slice::from_ref(address);
+        self.target.begin_maintenance(addresses).await?;
+        let is_same = match (self.options().host(address.domain().as_str()), owner.room) {
+            (Some(HostKind::Users), _) => {
+                self.target.account(address).await?.is_some()
+                    && self.target.read(IMPORTED.contains(address, accounts::LOGIN)).await?
+            }
+            (_, Some((secret, _))) => {
+                self.is_stored(ImportedRoom::new(address.clone(), &secret).key_write()).await?
+            }
+            _ => self.has_states(address).await?,
+        };
+
+        if !is_same {
+            self.target.end_maintenance(addresses).await?;
+            self.update_owner(address, |owner| owner.refusal = Some(accounts::REMOVED_HERE));
+            self.report.detail("changes", address, accounts::REMOVED_HERE);
+        }
+        Ok(is_same)
+    }
+
+    /// Whether an address has stored states, apart from the mark of a maintenance.
+    async fn has_states(&self, address: &BareJid) -> Result<bool> {
+        let names = self
+            .target
+            .read(FEATURES.names(address, FieldRange { limit: 2, ..FieldRange::default() }))
+            .await?;
+        Ok(names.iter().any(|name| name != muster_proto::maintenance::FIELD))
     }
 
     /// Imports parts of one kind.
@@ -313,7 +412,7 @@ impl Import<'_> {
             return Ok(jid);
         }
         let fix = match kind {
-            HostKind::Users => format!("Add a [[domain]] with name = \"{host}\""),
+            HostKind::Users => format!("Add it with `muster domain add {host}`, or as a [[domain]]"),
             HostKind::Rooms => format!("Set conference = \"{host}\" in its [[domain]]"),
             HostKind::PubSub | HostKind::Upload => format!("Set pubsub = \"{host}\" in its [[domain]]"),
         };

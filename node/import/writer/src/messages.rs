@@ -30,6 +30,8 @@ pub(super) const LAST: &str = "\nlast";
 const STEP: u64 = 16;
 /// The number of old ids of one archive among which duplicates are found.
 const SEEN_MAX: usize = 1 << 22;
+/// The number of writes of one archive that take effect together. A message has two.
+const BATCH_WRITES_MAX: usize = 250;
 
 type Index = BTreeMap<String, (u64, u64)>;
 
@@ -85,11 +87,21 @@ impl Archives {
         }
         let indexes = archives.iter().map(|(archive, _, names)| archive.read_index(import, names));
         let indexes = try_join_all(indexes).await?;
+        let mut changed = vec![];
         for ((mut archive, messages, names), index) in archives.into_iter().zip(indexes) {
-            archive.import(import, messages.iter().zip(names), &index);
+            let batches = archive.import(import, messages.iter().zip(names), &index);
+            changed.extend((!batches.is_empty()).then(|| (archive.owner.clone(), batches)));
             self.check_limits(import);
             self.current = Some(archive);
         }
+
+        let write = async |(owner, batches): (BareJid, Vec<Vec<Write>>)| -> Result {
+            if import.take_out_of_service(&owner).await? {
+                batches.into_iter().for_each(|batch| import.target.write(owner.as_str(), batch));
+            }
+            Ok(())
+        };
+        try_join_all(changed.into_iter().map(&write)).await?;
         Ok(())
     }
 
@@ -114,7 +126,7 @@ impl Archives {
         for (setting, count) in self.exceeding {
             import.report.warn(format!(
                 "{setting} will remove the oldest imported messages of {count} archives. \
-                 To keep them, change that setting before a node starts."
+                 To keep them, change that setting before the import."
             ));
         }
     }
@@ -162,17 +174,18 @@ impl Archive {
         import.target.read(select.map(Index::from_iter)).await
     }
 
-    /// Writes the messages that are new, or that the old server has replaced, as it does after a retraction.
+    /// The batches with the messages that are new, or that the old server has replaced, as it does after a retraction.
     fn import<'a>(
         &mut self,
         import: &Import<'_>,
         messages: impl Iterator<Item = (&'a Archived, String)>,
         index: &Index,
-    ) {
+    ) -> Vec<Vec<Write>> {
         let read = |name: &str| index.get(name).copied();
         let imported_last = *self.imported_last.get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
         let (kind, now) = (Self::kind(self.room.is_some()), muster_actors::now().0 * 1_000);
         let log = if self.room.is_some() { HISTORY } else { ARCHIVE };
+        let mut batches = vec![];
         let mut writes = vec![];
         for (message, name) in messages {
             let digest = hash64(message.xml.as_bytes());
@@ -203,11 +216,18 @@ impl Archive {
             import.report.count(kind, outcome, 1);
             (self.previous, self.highest) = (id, self.highest.max(id));
             self.size = (self.size.0.min(id), self.size.1 + 1, self.size.2 + message.xml.len() as u64);
+            if writes.len() >= BATCH_WRITES_MAX {
+                batches.push(self.batch(std::mem::take(&mut writes), imported_last));
+            }
         }
-        if !writes.is_empty() {
-            writes.push(ARCHIVE_IDS.set(&self.owner, LAST, &(self.highest.max(imported_last), 0)));
-            import.target.write(self.owner.as_str(), writes);
-        }
+        batches.extend((!writes.is_empty()).then(|| self.batch(writes, imported_last)));
+        batches
+    }
+
+    /// Completes the writes of some messages with the highest id so far.
+    fn batch(&self, mut writes: Vec<Write>, imported_last: u64) -> Vec<Write> {
+        writes.push(ARCHIVE_IDS.set(&self.owner, LAST, &(self.highest.max(imported_last), 0)));
+        writes
     }
 
     /// The entry of a message.

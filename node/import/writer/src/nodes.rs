@@ -6,7 +6,6 @@ use jid::{BareJid, Jid};
 use muster_features::account::import::{self as stored, ImportedNodes};
 use muster_import::Item;
 use muster_proto::accounts::references;
-use muster_proto::hooks::FEATURES;
 use muster_proto::ns;
 use muster_proto::options::HostKind;
 use muster_proto::pubsub::import::{Affiliation, ImportedItem, ImportedNode, is_name};
@@ -89,10 +88,19 @@ impl Import<'_> {
         };
         self.update_owner(&entity, |_| {});
         let section = self.section(&entity, ledger::NODES, false).await?;
-        let entries = self.target.read(FEATURES.count(&entity)).await?;
-        match (section.is_empty(), entries == 0) {
-            (true, false) => return leave_out("Muster has a node of this name that no import created."),
-            (false, true) => return leave_out(REMOVED_HERE),
+        let mut exists = self.has_states(&entity).await?;
+        if section.is_empty() && !exists {
+            // A user can create the node until its maintenance begins.
+            let addresses = std::slice::from_ref(&entity);
+            self.target.begin_maintenance(addresses).await?;
+            exists = self.has_states(&entity).await?;
+            if exists {
+                self.target.end_maintenance(addresses).await?;
+            }
+        }
+        match (section.is_empty(), exists) {
+            (true, true) => return leave_out("Muster has a node of this name that no import created."),
+            (false, false) => return leave_out(REMOVED_HERE),
             _ => {}
         }
         let mut node = self.convert_node(source, Config::of_service(service.clone()), &place).await?;

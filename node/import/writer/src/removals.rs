@@ -7,6 +7,7 @@ use muster_proto::accounts::{AccountError, Operation};
 use muster_proto::archive::imported::ARCHIVE_IDS;
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::hooks::FEATURES;
+use muster_proto::maintenance;
 use muster_proto::options::HostKind;
 use muster_proto::profile::PRIVATE;
 use muster_proto::room::AFFILIATIONS;
@@ -14,7 +15,7 @@ use muster_proto::session::roster::ROSTER;
 use muster_proto::store::catalogue::{self, RecordOwner, Removal};
 use muster_proto::store::{FieldRange, Page, Write};
 
-use super::ledger::{self, IMPORTS, Location, Position, Section};
+use super::ledger::{self, IMPORTS, Location, Position};
 use super::report::{Kind, Outcome};
 use super::{Import, ImportError, Result, accounts, messages, rooms};
 
@@ -24,14 +25,16 @@ type Places = BTreeMap<Location, u64>;
 impl Import<'_> {
     /// Removes what the source lacks, in the domains for which it has data.
     pub(super) async fn remove_missing(&self) -> Result {
-        self.target.settle().await?;
+        self.target.flush().await?;
         let domains: Vec<_> =
             self.hosts.borrow().iter().filter_map(|host| self.options().domain(host)).collect();
         for domain in domains {
             if self.missing(&domain.name, HostKind::Users).await?.is_none() {
                 continue;
             }
-            self.remove_missing_groups(&domain.name).await?;
+            if BareJid::stored(&domain.name).is_ok_and(|domain| self.is_chosen(&domain)) {
+                self.remove_missing_groups(&domain.name).await?;
+            }
             for (host, kind) in domain.hosts().filter(|(_, kind)| *kind != HostKind::Upload) {
                 for address in self.missing(host, kind).await?.unwrap_or_default() {
                     self.remove(&address, kind).await?;
@@ -71,10 +74,13 @@ impl Import<'_> {
         Ok(None)
     }
 
-    /// The addresses at a host that a source of this format has brought.
+    /// The chosen addresses at a host that a source of this format has brought.
     async fn listed(&self, host: &str) -> Result<Vec<BareJid>> {
         let all = self.target.read(IMPORTS.all(host)).await?.into_iter();
-        Ok(all.filter(|(_, it)| it.format == self.settings.format).map(|(address, _)| address).collect())
+        Ok(all
+            .filter(|(address, it)| it.format == self.settings.format && self.is_chosen(address))
+            .map(|(address, _)| address)
+            .collect())
     }
 
     async fn remove(&self, address: &BareJid, host: HostKind) -> Result {
@@ -84,13 +90,15 @@ impl Import<'_> {
             return Ok(());
         }
         let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
-        let mut places = Places::new();
-        for name in [ledger::DATA, ledger::CONTACTS, ledger::NODES, ledger::OFFLINE] {
-            places.extend(
-                fields.get::<Section>(name)?.unwrap_or_default().into_values().flat_map(|unit| unit.2),
-            );
+        let (places, is_room) = (fields.places()?, fields.sections.contains_key(rooms::SECRET));
+        let mut is_used = self.is_used(address, &places, is_room).await?;
+        // The address can be in maintenance since an interrupted run, and returns to service with the others.
+        self.removed.borrow_mut().insert(address.clone());
+        if !is_used && host != HostKind::Users {
+            self.target.begin_maintenance(std::slice::from_ref(address)).await?;
+            is_used = self.is_used(address, &places, is_room).await?;
         }
-        let is_used = self.is_used(address, &places, fields.sections.contains_key(rooms::SECRET)).await?;
+
         let kind = if host == HostKind::Rooms { Kind::Room } else { Kind::Node };
         let mut writes = vec![];
         if host == HostKind::Users {
@@ -115,32 +123,43 @@ impl Import<'_> {
         }
         // The entry goes last, so that an interrupted removal is repeated.
         self.target.write(address.as_str(), writes);
-        self.target.settle().await?;
+        self.target.flush().await?;
         self.target.write("", vec![IMPORTS.remove(address.domain().as_str(), address)]);
         Ok(())
     }
 
-    /// Removes an account. One that was used on Muster is only disabled, so that its user loses no data.
+    /// Removes an account. One that is or was in use on Muster is only disabled, so that its user loses no data.
     async fn remove_account(&self, address: &BareJid, is_used: bool) -> Result {
         let account = self.target.account(address).await?;
         // A directory decides about its own accounts.
         if account.is_none_or(|account| account.external.is_some_and(|it| !it.is_unclaimed())) {
             return Ok(());
         }
+        let may_write = self.target.begin().await?;
         let operation = if is_used {
             let reason = "The old server has deleted it, but it was used on Muster. It is now disabled, and keeps its data.";
+            self.report.left_out(Kind::Account, 1, address, reason);
+            Operation::SetEnabled(false)
+        } else if may_write && self.target.has_nodes().await? {
+            let reason = "The old server has deleted it, but it can be in use on Muster. It is now disabled, and \
+                          `muster user remove` erases it.";
             self.report.left_out(Kind::Account, 1, address, reason);
             Operation::SetEnabled(false)
         } else {
             self.report.count(Kind::Account, Outcome::Removed, 1);
             Operation::Remove
         };
-        if !self.target.begin().await? {
+        if !may_write {
             return Ok(());
+        }
+
+        // An interrupted run can have left its mark, which would refuse the removal.
+        if matches!(operation, Operation::Remove) {
+            self.target.end_maintenance(std::slice::from_ref(address)).await?;
         }
         operation.run(&self.target.host, address).await.map_err(|error| match error {
             AccountError::Store(error) => error.into(),
-            other => ImportError::Busy(format!("{address}: {other}")),
+            other => ImportError::Refused(format!("{address}: {other}")),
         })
     }
 
@@ -156,6 +175,8 @@ impl Import<'_> {
         for table in [ROSTER.table, PRIVATE.table, FEATURES.table, AFFILIATIONS.table] {
             let all = table.map().names(address, FieldRange { limit: usize::MAX, ..FieldRange::default() });
             let fields = self.target.read(all).await?.into_iter().map(Position::Field);
+            let mark = Position::Field(maintenance::FIELD.to_owned());
+            let fields = fields.filter(|field| table.name != FEATURES.name || *field != mark);
             // The key of a room is no unit.
             let permitted = usize::from(is_room && table.name == FEATURES.name);
             if fields.filter(|field| !known.contains(&(table.name, field))).count() > permitted {

@@ -43,15 +43,16 @@ impl Import<'_> {
                 "Muster does not support its value.",
             );
         }
-        let document = self.target.read(ROOM.raw().get(&address)).await?;
-        let refusal = match document {
-            _ if !room.room().is_persistent() => {
-                Some("It is temporary, so it ends when its occupants leave.")
+        let mut refusal = self.room_refusal(&room, is_new).await?;
+        if is_new && refusal.is_none() {
+            // A user can create the room until its maintenance begins.
+            let addresses = std::slice::from_ref(&address);
+            self.target.begin_maintenance(addresses).await?;
+            refusal = self.room_refusal(&room, is_new).await?;
+            if refusal.is_some() {
+                self.target.end_maintenance(addresses).await?;
             }
-            None => (!is_new).then_some(REMOVED_HERE),
-            Some(_) if self.is_stored(room.key_write()).await? => None,
-            Some(_) => Some("Muster has a room of this name that no import created."),
-        };
+        }
         if let Some(reason) = refusal {
             self.refuse(Kind::Room, &address, reason);
             return Ok(());
@@ -68,18 +69,30 @@ impl Import<'_> {
             ];
         }
         let units = self.room_units(&mut room, &source).await?;
+        self.update_owner(&address, |owner| {
+            (owner.is_new, owner.room) = (is_new, Some((secret.into(), room.is_anonymous())))
+        });
         let section = fields.get(ledger::DATA)?.unwrap_or_default();
         writes
             .extend(self.merge((&address, address.as_str()), (ledger::DATA, section), units, is_new).await?);
         self.target.write(address.as_str(), writes);
-        self.update_owner(&address, |owner| {
-            (owner.is_new, owner.room) = (is_new, Some((secret.into(), room.is_anonymous())))
-        });
         Ok(())
     }
 
+    /// Why a room is left out. `is_new`: no earlier run has imported it.
+    async fn room_refusal(&self, room: &ImportedRoom, is_new: bool) -> Result<Option<&'static str>> {
+        Ok(match self.target.read(ROOM.raw().get(&room.room().address)).await? {
+            _ if !room.room().is_persistent() => {
+                Some("It is temporary, so it ends when its occupants leave.")
+            }
+            None => (!is_new).then_some(REMOVED_HERE),
+            Some(_) if self.is_stored(room.key_write()).await? => None,
+            Some(_) => Some("Muster has a room of this name that no import created."),
+        })
+    }
+
     /// Whether the store has the state of a feature that a write sets.
-    async fn is_stored(&self, write: Write) -> Result<bool> {
+    pub(super) async fn is_stored(&self, write: Write) -> Result<bool> {
         let Write::SetField(key, field, value) = write else { return Ok(false) };
         Ok(self.target.read(FEATURES.raw().get(key.owner, &field)).await? == Some(value))
     }

@@ -1,0 +1,67 @@
+//! The part of a source that a run imports: everything, or some domains, accounts and rooms.
+
+use jid::BareJid;
+use muster_import::Address;
+
+use super::Import;
+use super::parts::Part;
+
+impl Import<'_> {
+    /// Whether the run includes an address or a host. The choice of a domain includes its services.
+    pub(super) fn is_chosen(&self, address: &BareJid) -> bool {
+        self.settings.only.is_empty() || self.choices_of(address).next().is_some()
+    }
+
+    /// The operator's choices that include an address.
+    fn choices_of<'a>(&'a self, address: &'a BareJid) -> impl Iterator<Item = &'a BareJid> {
+        let host = address.domain().as_str();
+        let domain = self.options().domains.find(host).map(|(domain, _)| domain.name.clone());
+        self.settings.only.iter().filter(move |choice| {
+            *choice == address || choice.as_str() == host || Some(choice.as_str()) == domain.as_deref()
+        })
+    }
+
+    /// Whether the run includes these records.
+    pub(super) fn includes(&self, part: &Part) -> bool {
+        if self.settings.only.is_empty() {
+            return true;
+        }
+
+        let Some(owner) = self.owner_of_part(part) else { return false };
+        let address = match owner.name.is_empty() {
+            true => BareJid::new(&owner.domain),
+            false => BareJid::of(&owner.name, &owner.domain),
+        };
+        let Ok(address) = address.or_else(|_| BareJid::new(&owner.domain)) else { return false };
+
+        // An account that Muster has in this domain is not the one of the source, even if the run leaves the domain out.
+        if matches!(part, Part::Account(_)) {
+            self.hosts.borrow_mut().insert(address.domain().as_str().to_owned());
+        }
+        self.found_choices.borrow_mut().extend(self.choices_of(&address).cloned());
+        self.is_chosen(&address)
+    }
+
+    /// The address whose choice includes these records. A domain or a service has an empty name.
+    fn owner_of_part(&self, part: &Part) -> Option<Address> {
+        Some(match part {
+            Part::Account(account) => account.address.clone(),
+            Part::Group(group) => Address::new("", &group.domain),
+            Part::Room(room) => room.address.clone(),
+            Part::Nodes(nodes) => nodes.first()?.0.owner.clone(),
+            Part::Archive(messages) => messages.first()?.owner.clone(),
+            Part::Offline(messages) => messages.first()?.owner.clone(),
+            Part::Upload(upload, _) => match &upload.uploader {
+                Some(uploader) => uploader.clone(),
+                None => Address::new("", &self.domain_of(upload)?),
+            },
+        })
+    }
+
+    /// Tells the operator about choices that are probably misspelled.
+    pub(super) fn warn_about_choices(&self) {
+        for choice in self.settings.only.difference(&self.found_choices.borrow()) {
+            self.report.warn(format!("The source has no data of {choice}, which --only names."));
+        }
+    }
+}
