@@ -203,8 +203,9 @@ async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, Accou
     outdated += Editor::new(&domains.config, &*system.storage()).reseal().await?;
     outdated += muster_runtime::events::coverage::reseal(&*system.storage(), &system.options()).await?;
     outdated += acme::reseal(system).await?;
-    outdated +=
-        super::totp::sealing_key(&system.options()).reseal_accounts(system, muster_proto::accounts::records::TOTP).await?;
+    outdated += super::totp::sealing_key(&system.options())
+        .reseal_accounts(system, muster_proto::accounts::records::TOTP)
+        .await?;
     outdated += SiteCredentials::reseal(system).await?;
     Ok(outdated)
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use data_encoding::HEXLOWER;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use jid::BareJid;
 use muster_actors::storage::{self, Kind};
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::archive::{ARCHIVE, HISTORY};
@@ -16,9 +17,11 @@ use muster_proto::domains::DOMAINS;
 use muster_proto::room::ROOM;
 use muster_proto::site::table::SITES;
 
+use super::import::parse_address;
 use super::owner::{as_owner, drop_privileges};
 use super::paced_output::paced;
-use super::{ConfigFile, Failure, block_on, output, to_failure};
+use super::{ConfigFile, Failure, block_on, output, restore_selection, to_failure};
+use muster_admin::backup::selective::{Selection, VerifiedBackup};
 use muster_admin::backup::{self, Choices, MAGIC, SecretOutcome, Summary};
 use muster_config::Config;
 
@@ -44,7 +47,10 @@ pub(super) struct Restore {
     /// The backup, or a directory for its newest backup; - reads standard input
     #[arg(value_name = "FILE")]
     path: PathBuf,
-    /// Only check the file and list its content; this needs no configuration
+    /// Restore only this account, room or domain, while the nodes keep running. Can be repeated
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address, conflicts_with_all = ["print_secret", "keep_secret"])]
+    only: Vec<BareJid>,
+    /// Write nothing. Check the file and list its content, which needs no configuration; with --only, show what would return
     #[arg(long, visible_alias = "dry-run")]
     verify: bool,
     /// Only print the secret of the backup, for a node that cannot write its own secret file
@@ -219,7 +225,7 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
         false => File::open(&path),
     };
     let mut file = file.map_err(unreadable)?;
-    if options.verify {
+    if options.verify && options.only.is_empty() {
         let summary = verify(&file)?;
         print_json(&summary);
         say!("{}{name} is intact.", describe(&summary, true));
@@ -239,19 +245,42 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
         file = copy;
     }
     let summary = verify(&file)?;
+    if !options.only.is_empty() {
+        return restore_selection::run(&config, VerifiedBackup { file, summary }, &options.selection());
+    }
+    restore_all(options, &config, file, &summary, &path)
+}
+
+impl Restore {
+    fn selection(&self) -> Selection {
+        let names = self.only.iter().cloned().collect();
+        Selection { names, has_files: !self.no_files, is_dry_run: self.verify }
+    }
+}
+
+/// Fills an empty store from a verified backup. The position of `file` is its end.
+fn restore_all(
+    options: &Restore,
+    config: &Config,
+    mut file: File,
+    summary: &Summary,
+    path: &Path,
+) -> Result<(), Failure> {
+    let name = path.display();
+    let unreadable = |error: io::Error| to_failure(format!("{name} cannot be read: {error}"));
     let bytes = file.stream_position().and_then(|bytes| file.rewind().map(|()| bytes)).map_err(unreadable)?;
     let choices = Choices { files: !options.no_files, secret: !options.keep_secret };
     let secret = block_on(async {
         std::fs::create_dir_all(&config.node.data).ok();
         let storage = storage::open(&config.storage).await.map_err(to_failure)?;
         let input = progress("restored", Some(bytes)).wrap_read(&file);
-        let restored = backup::restore(&config, &*storage, &summary, choices, input).await;
+        let restored = backup::restore(config, &*storage, summary, choices, input).await;
         storage.close().await;
         restored.map_err(to_failure)
     })??;
-    print_json(&summary);
-    say!("{}", describe(&summary, false));
-    advice(&config, &summary, &secret, choices).iter().for_each(|line| say!("{line}"));
+    print_json(summary);
+    say!("{}", describe(summary, false));
+    advice(config, summary, &secret, choices).iter().for_each(|line| say!("{line}"));
     match summary.records.contains_key(SITES.name) {
         true => say!(
             "{name} is restored. It is a backup of a site: run `muster site recover`, and then start the nodes."

@@ -382,7 +382,7 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "backup" ["/var/backups/muster.backup", "/var/backups --keep 7"];
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";
-    "restore" ["--verify muster.backup", "muster.backup"];
+    "restore" ["--verify muster.backup", "muster.backup", "muster.backup --only juliet@example.org --dry-run"];
     "import" ["/var/lib/prosody --dry-run"];
     "export" ["accounts", "accounts.xml --ejabberd"];
 

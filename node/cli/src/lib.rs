@@ -32,6 +32,7 @@ mod owner;
 mod paced_output;
 mod password;
 mod remote;
+mod restore_selection;
 mod room;
 mod rules;
 pub mod serve;
@@ -115,7 +116,7 @@ enum Command {
     Journal(journal::Command),
     /// Write all data, the secret and the uploaded files to one file; the nodes may be running
     Backup(backup::Backup),
-    /// Fill an empty store of any kind from a backup, or verify a backup
+    /// Fill an empty store of any kind from a backup, bring back one account, room or domain, or verify a backup
     Restore(backup::Restore),
     /// Take over the data of Prosody or ejabberd, or an XEP-0227 export; run it again to take what has changed
     Import(import::Import),

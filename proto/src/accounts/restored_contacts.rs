@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::lock::Lock;
 use super::{AccountEnvironment, AccountError, Message, Outcome, PAGE_SIZE};
 use crate::machine::Order;
+use crate::maintenance::Mark;
 use crate::session::Item;
 use crate::store::{FieldRange, StoreError, Write, table};
 
@@ -54,7 +55,13 @@ impl RestoredContact {
 
 /// The subscription with which a restored account begins: it requests what it had, and approves what the contact had.
 pub fn awaiting_contact(saved: Item) -> Item {
-    Item { to: false, from: false, ask: saved.to || saved.ask, approved: saved.from || saved.approved, ..saved }
+    Item {
+        to: false,
+        from: false,
+        ask: saved.to || saved.ask,
+        approved: saved.from || saved.approved,
+        ..saved
+    }
 }
 
 /// Sends the items that no roster has confirmed.
@@ -82,7 +89,9 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
 
 /// Sends the items of one account, or discards them if the account was removed again. The caller holds the lock of its name.
 async fn connect(host: &impl AccountEnvironment, account: &BareJid, lock: &Lock) -> Outcome {
-    // MAINTENANCE
+    if Mark::select(account).read(host).await?.is_some() {
+        return Ok(());
+    }
     let domain = account.domain().as_str();
     let found = super::mirror::read(host, account).await?;
     let own = RESTORED_CONTACTS.get(domain, account.as_str()).read(host).await?;
@@ -96,7 +105,8 @@ async fn connect(host: &impl AccountEnvironment, account: &BareJid, lock: &Lock)
         let mut discarded = vec![];
         for (field, json) in page {
             let receiver = field.strip_prefix(&prefix).and_then(|name| BareJid::stored(name).ok());
-            let receiver = receiver.filter(|it| own.is_some() && super::references::is_local(it, host.options()));
+            let receiver =
+                receiver.filter(|it| own.is_some() && super::references::is_local(it, host.options()));
             match receiver.zip(RESTORED_CONTACTS.decode_value(domain, &field, json)?) {
                 Some((receiver, item)) => orders.push(order(receiver, item)),
                 None => discarded.push(RESTORED_CONTACTS.remove(domain, &field)),

@@ -294,6 +294,7 @@ impl States {
                 state.revoke(account);
             }
         }
+        self.0.retain(|entry| !matches!(entry, Entry::Known(state) if state.is_default()));
     }
 
     /// The write of the state with this name.

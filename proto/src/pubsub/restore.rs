@@ -98,7 +98,8 @@ fn completion(name: &str, saved: &Node, present: &Node, gone: &BTreeSet<BareJid>
 
 /// A ban outlasts the account.
 fn members(saved: &Node, gone: &BTreeSet<BareJid>) -> impl Iterator<Item = (BareJid, Option<Affiliation>)> {
-    let kept = saved.members.iter().filter(move |(user, it)| **it == Affiliation::Outcast || !gone.contains(*user));
+    let kept =
+        saved.members.iter().filter(move |(user, it)| **it == Affiliation::Outcast || !gone.contains(*user));
 
     kept.map(|(user, affiliation)| (user.clone(), Some(*affiliation)))
 }

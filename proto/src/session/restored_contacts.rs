@@ -20,7 +20,11 @@ impl Session {
     }
 
     /// Adds the item, unless the user has blocked the account or has another item. The account then learns the subscriptions.
-    fn reconnect(&mut self, RestoredContact { account, item, .. }: &RestoredContact, step: &mut Step<'_, Self>) {
+    fn reconnect(
+        &mut self,
+        RestoredContact { account, item, .. }: &RestoredContact,
+        step: &mut Step<'_, Self>,
+    ) {
         if step.features.hides_presence(self, account) {
             return;
         }

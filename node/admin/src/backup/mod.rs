@@ -59,6 +59,9 @@ pub enum BackupError {
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The store or the cluster has failed during a restore beside running nodes.
+    #[error(transparent)]
+    Target(#[from] muster_import_writer::ImportError),
 }
 
 fn refused(reason: impl ToString) -> BackupError {

@@ -64,7 +64,9 @@ pub fn normal_name(text: &str) -> Result<String, DomainError> {
 pub(crate) fn check_count(options: &Options) -> Result<(), DomainError> {
     match options.domains.count() < DOMAINS_MAX {
         true => Ok(()),
-        false => Err(DomainError::Conflict(format!("a cluster can have {DOMAINS_MAX} domains; remove one first"))),
+        false => {
+            Err(DomainError::Conflict(format!("a cluster can have {DOMAINS_MAX} domains; remove one first")))
+        }
     }
 }
 

@@ -12,7 +12,8 @@ use crate::backup::{BackupError, refused};
 
 const NEEDS_LINK: &str = "Its password does not return, because it may have been changed after the backup. \
                           The user needs a link from `muster user reset-link`.";
-const STAYS_DISABLED: &str = "It was disabled at the time of the backup or of its removal, and stays disabled.";
+const STAYS_DISABLED: &str =
+    "It was disabled at the time of the backup or of its removal, and stays disabled.";
 const OTHER_BINDING: &str = "It returns disabled, because it may have been bound to another login after the backup. \
                              Bind it with `muster user link`, and then enable it.";
 
@@ -29,7 +30,8 @@ impl Restore<'_> {
         let json = self.saved.document(address.as_str(), CREDENTIALS.table)?.unwrap_or_default();
         let saved = Credentials { devices: vec![], ..accounts::stored::decode(address, &json) };
         let former = self.target.read(FormerAccount::select(address)).await?;
-        let was_removed = former.is_some() || accounts::removed_at(&self.target.host, address).await?.is_some();
+        let was_removed =
+            former.is_some() || accounts::removed_at(&self.target.host, address).await?.is_some();
         // The record is that of another holder, if the name had one in between.
         let former = former.filter(|former| former.generation == saved.generation);
 
@@ -41,8 +43,9 @@ impl Restore<'_> {
         }
 
         // Only the directory or the login service checks an external user, so a new password would not protect the account.
-        let has_binding =
-            former.as_ref().map_or(!was_removed || saved.external.is_none(), |former| former.had_binding(&saved));
+        let has_binding = former
+            .as_ref()
+            .map_or(!was_removed || saved.external.is_none(), |former| former.had_binding(&saved));
         let was_disabled = saved.disabled || former.as_ref().is_some_and(|former| former.disabled);
         credentials.disabled = was_disabled || !has_binding;
         if credentials.disabled {

@@ -17,7 +17,6 @@ use muster_proto::pubsub::{self, Node, Nodes, PUBSUB};
 use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::{AFFILIATIONS, PERSISTENT_ROOMS, QUOTA_REFERENCE, ROOM};
 use muster_proto::session::Item;
-use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::session::roster::ROSTER;
 use muster_proto::store::catalogue::{self, Shape, Table};
 use muster_proto::store::{Page, Write};
@@ -66,7 +65,8 @@ fn account_of_field(field: &str) -> Option<BareJid> {
 }
 
 fn decode_fields<V: DeserializeOwned>(rows: Vec<Row>) -> Vec<(BareJid, V)> {
-    let decode = |row: Row| Some((BareJid::stored(&row.field).ok()?, serde_json::from_slice(&row.value).ok()?));
+    let decode =
+        |row: Row| Some((BareJid::stored(&row.field).ok()?, serde_json::from_slice(&row.value).ok()?));
 
     rows.into_iter().filter_map(decode).collect()
 }
@@ -95,16 +95,15 @@ impl AddressRestore<'_> {
         // A removal closes its account, and then reads the references. So it finds this address, or the check finds no account.
         let mut names = rights.names();
         names.retain(|name| name != address && restore.is_local(name) && !restore.returning.contains(name));
-        let provisional = |exists| names.iter().map(|it| references::write(it, address, PROVISIONAL, exists)).collect();
-        restore.write(provisional(true)).await?;
+        let provisional =
+            |exists| names.iter().map(|it| references::write(it, address, PROVISIONAL, exists)).collect();
+        self.write(provisional(true)).await?;
         let gone = restore.gone(&names).await?;
         self.note_gone(&gone);
 
         for table in catalogue::all().filter(|table| tables::is_data(table)).chain([UPLOADS.table]) {
             let has_own_step = [ROSTER.name, AFFILIATIONS.name, FEATURES.name, PUBSUB.name, ROOM.name];
-            // The account has received the messages that waited at the time of the backup.
-            let is_delivered = table.name == OFFLINE.name && !self.is_new;
-            if !has_own_step.contains(&table.name) && !is_delivered {
+            if !has_own_step.contains(&table.name) && (self.is_new || !tables::is_consumed(table)) {
                 self.copy_unexpired(table).await?;
             }
         }
@@ -113,7 +112,7 @@ impl AddressRestore<'_> {
         self.write_nodes(&rights, &gone).await?;
         self.write_states(rights, &gone).await?;
         self.write_indexes().await?;
-        restore.write(provisional(false)).await?;
+        self.write(provisional(false)).await?;
 
         match self.kind {
             HostKind::Users if self.is_new => self.create_account().await?,
@@ -140,7 +139,7 @@ impl AddressRestore<'_> {
             let returning = fields.iter().filter(|field| States::is_restored(field));
             writes.extend(returning.map(|field| FEATURES.remove(self.address, field)));
         }
-        self.restore.write(writes).await
+        self.write(writes).await
     }
 
     async fn missing_rights(&self) -> Result<Rights, BackupError> {
@@ -161,10 +160,14 @@ impl AddressRestore<'_> {
             |name: &str| self.kind == HostKind::Users && DEVICE_NODES.iter().any(|it| name.starts_with(it));
         let nodes = nodes.filter(|(name, _)| !is_of_devices(name));
 
+        // An account that returns gets into this roster by a node, which ends no session.
+        let mut roster = decode_fields(missing(ROSTER.table).await?);
+        roster.retain(|(contact, _)| self.is_new || !self.restore.returning.contains(contact));
+
         Ok(Rights {
             nodes: nodes.map(|(name, node)| (name.to_owned(), node.clone())).collect(),
             states: decode_states(self.address, fields.collect()).unwrap_or_default(),
-            roster: decode_fields(missing(ROSTER.table).await?),
+            roster,
             contacts: decode_fields(contacts),
             affiliations: decode_fields(missing(AFFILIATIONS.table).await?),
             state_rows,
@@ -174,7 +177,9 @@ impl AddressRestore<'_> {
     fn note_gone(&mut self, gone: &BTreeSet<BareJid>) {
         if !gone.is_empty() {
             let names = Vec::from_iter(gone.iter().map(|name| name.as_str())).join(", ");
-            let text = format!("These contacts or members do not return, because their names are free or have new holders: {names}.");
+            let text = format!(
+                "These contacts or members do not return, because their names are free or have new holders: {names}."
+            );
             self.plan.note(self.address, text);
         }
     }
@@ -182,7 +187,8 @@ impl AddressRestore<'_> {
     /// The lowest id that the archive keeps, by its limit of days.
     fn oldest_kept_id(&self) -> u64 {
         let options = &self.restore.config.options;
-        let own = options.domains.find(self.address.domain().as_str()).and_then(|(it, _)| it.archive_days_max);
+        let own =
+            options.domains.find(self.address.domain().as_str()).and_then(|(it, _)| it.archive_days_max);
         let days = own.unwrap_or(options.archive_days_max);
 
         match days == 0 || options.is_held(self.address) {
@@ -205,14 +211,19 @@ impl AddressRestore<'_> {
     }
 
     /// Writes the wanted rows of a table that the store lacks.
-    async fn copy(&mut self, table: &'static Table, is_wanted: impl Fn(&Row) -> bool) -> Result<(), BackupError> {
+    async fn copy(
+        &mut self,
+        table: &'static Table,
+        is_wanted: impl Fn(&Row) -> bool,
+    ) -> Result<(), BackupError> {
         let restore = self.restore;
         let mut rows = restore.saved.rows(self.address.as_str(), table);
 
         while let Some(mut batch) = rows.next_batch()? {
             batch.retain(&is_wanted);
             let missing = self.missing(table, batch).await?;
-            let writes = missing.into_iter().map(|row| row.into_write(table, self.address.as_str())).collect();
+            let writes =
+                missing.into_iter().map(|row| row.into_write(table, self.address.as_str())).collect();
             self.write_counted(table, writes).await?;
         }
         Ok(())
@@ -225,16 +236,20 @@ impl AddressRestore<'_> {
         }
     }
 
+    async fn write(&self, writes: Vec<Write>) -> Result<(), BackupError> {
+        self.restore.write(self.address.as_str(), writes).await
+    }
+
     async fn write_counted(&mut self, table: &'static Table, writes: Vec<Write>) -> Result<(), BackupError> {
         self.plan.count(table.name, writes.len());
-        self.restore.write(writes).await
+        self.write(writes).await
     }
 
     /// Writes the roster, and records the items that nodes add to the rosters of local contacts.
     async fn write_contacts(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
         let (restore, address) = (self.restore, self.address);
         // Two accounts that return together get the items of the same moment, so these agree.
-        let returns_too = |contact: &BareJid| self.is_new && restore.returning.contains(contact);
+        let returns_too = |contact: &BareJid| restore.returning.contains(contact);
         let record = |receiver: &BareJid, item: Item| {
             let receiver_generation = restore.holders.generation(receiver);
             RestoredContact { account: address.clone(), receiver_generation, item }.write(receiver)
@@ -251,20 +266,30 @@ impl AddressRestore<'_> {
         let records: Vec<_> = waiting.map(|(contact, item)| record(contact, item.clone())).collect();
 
         if has_request || !records.is_empty() {
-            restore.write(vec![record(address, Item::default())]).await?;
+            self.write(vec![record(address, Item::default())]).await?;
         }
         self.write_counted(RESTORED_CONTACTS.table, records).await?;
         self.write_counted(ROSTER.table, items).await
     }
 
-    async fn write_affiliations(&mut self, rights: &Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
+    async fn write_affiliations(
+        &mut self,
+        rights: &Rights,
+        gone: &BTreeSet<BareJid>,
+    ) -> Result<(), BackupError> {
         let all = rights.affiliations.iter();
-        let kept: Vec<_> = all.filter(|(user, it)| it.affiliation == Affiliation::Outcast || !gone.contains(user)).collect();
+        let kept: Vec<_> =
+            all.filter(|(user, it)| it.affiliation == Affiliation::Outcast || !gone.contains(user)).collect();
 
-        if self.kind == HostKind::Rooms && self.is_new && kept.iter().all(|(_, it)| it.affiliation != Affiliation::Owner) {
-            self.plan.note(self.address, "The room returns without an owner. An administrator can appoint one.");
+        if self.kind == HostKind::Rooms
+            && self.is_new
+            && kept.iter().all(|(_, it)| it.affiliation != Affiliation::Owner)
+        {
+            self.plan
+                .note(self.address, "The room returns without an owner. An administrator can appoint one.");
         }
-        let writes = kept.into_iter().map(|(user, entry)| AFFILIATIONS.set(self.address, user, entry)).collect();
+        let writes =
+            kept.into_iter().map(|(user, entry)| AFFILIATIONS.set(self.address, user, entry)).collect();
         self.write_counted(AFFILIATIONS.table, writes).await
     }
 
@@ -273,7 +298,8 @@ impl AddressRestore<'_> {
         if rights.nodes.is_empty() {
             return Ok(());
         }
-        let stored = if self.is_new { vec![] } else { restore.target.read(FEATURES.raw().all(address)).await? };
+        let stored =
+            if self.is_new { vec![] } else { restore.target.read(FEATURES.raw().all(address)).await? };
         let Some(present) = decode_states(address, stored) else {
             self.plan.note(address, "Its nodes do not return, because the store has a damaged record of it.");
             return Ok(());
@@ -285,7 +311,7 @@ impl AddressRestore<'_> {
 
         self.copy(PUBSUB.table, |row| missing.contents.contains(&row.field)).await?;
         self.plan.count(FEATURES.name, missing.nodes as usize);
-        restore.write_together(address, missing.writes).await
+        self.write(missing.writes).await
     }
 
     async fn write_states(&mut self, rights: Rights, gone: &BTreeSet<BareJid>) -> Result<(), BackupError> {
@@ -295,7 +321,8 @@ impl AddressRestore<'_> {
 
         let mut writes = vec![];
         for mut row in state_rows {
-            if let Some(json) = states.json(&row.field).filter(|_| has_gone) {
+            if has_gone && !row.field.contains('\n') {
+                let Some(json) = states.json(&row.field) else { continue };
                 row.value = json.into_bytes();
             }
             if account_of_field(&row.field).is_none_or(|account| !gone.contains(&account)) {
@@ -303,7 +330,7 @@ impl AddressRestore<'_> {
             }
         }
         let payers = states.references().filter(|(_, reason)| reason == QUOTA_REFERENCE);
-        self.restore.write(payers.map(|(payer, _)| PERSISTENT_ROOMS.set(payer, self.address, &())).collect()).await?;
+        self.write(payers.map(|(payer, _)| PERSISTENT_ROOMS.set(payer, self.address, &())).collect()).await?;
         self.write_counted(FEATURES.table, writes).await
     }
 
@@ -314,8 +341,9 @@ impl AddressRestore<'_> {
             return Ok(());
         }
 
-        let writes = references::of_holder(&restore.target.host, self.address, None, &restore.config.options).await?;
-        restore.write(writes).await
+        let writes =
+            references::of_holder(&restore.target.host, self.address, None, &restore.config.options).await?;
+        self.write(writes).await
     }
 
     async fn create_account(&mut self) -> Result<(), BackupError> {
@@ -327,7 +355,8 @@ impl AddressRestore<'_> {
 
         let mut related = Vec::from_iter(access.totp.map(|sealed| TOTP.put(address, &sealed)));
         related.extend(mirror::change_notice(address, access.credentials.external.as_ref()));
-        let created = restore.target.host.change(address, Change::Mirror(&access.credentials, None), related).await;
+        let created =
+            restore.target.host.change(address, Change::Mirror(&access.credentials, None), related).await;
         created.map_err(|error| refused(format!("{address} cannot be created: {error}")))
     }
 
@@ -345,12 +374,13 @@ impl AddressRestore<'_> {
         let (restore, address) = (self.restore, self.address);
 
         for table in catalogue::all().filter(|table| tables::is_list_of_domain(table)) {
-            if table.name == WAITING.name && !self.is_new {
+            if tables::is_consumed(table) && !self.is_new {
                 continue;
             }
             let (list, saved) = (address.domain().as_str(), restore.saved.all(address.as_str(), table)?);
             let missing = restore.missing(table, list, saved).await?;
-            self.write_counted(table, missing.into_iter().map(|row| row.into_write(table, list)).collect()).await?;
+            self.write_counted(table, missing.into_iter().map(|row| row.into_write(table, list)).collect())
+                .await?;
         }
         Ok(())
     }
@@ -372,12 +402,14 @@ impl Restore<'_> {
             Shape::Document => {}
             Shape::Map => {
                 let select = table.name_set().get_many(owner, rows.iter().map(|row| &row.field));
-                let present = BTreeSet::from_iter(self.target.read(select).await?.into_iter().map(|(name, ())| name));
+                let present =
+                    BTreeSet::from_iter(self.target.read(select).await?.into_iter().map(|(name, ())| name));
                 rows.retain(|row| !present.contains(&row.field));
             }
             Shape::Log => {
                 let limit = rows.len();
-                let mut page = Page { after: first.checked_sub(1), before: Some(last + 1), limit, newest: false };
+                let mut page =
+                    Page { after: first.checked_sub(1), before: Some(last + 1), limit, newest: false };
                 while !rows.is_empty() {
                     let entries = self.target.read(table.log().page(owner, page.clone())).await?;
                     let present = BTreeSet::from_iter(entries.into_iter().map(|(id, _)| id));

@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::Restore;
 use super::plan::Plan;
 use super::saved::Row;
-use crate::backup::{BackupError, refused};
+use crate::backup::{BackupError, refused, secret};
 
 /// The name of the list of administrators, in the record of a domain and among its settings.
 const ADMINS: &str = "admins";
@@ -54,35 +54,62 @@ impl Restore<'_> {
                     *admins = self.remaining_administrators(name, admins, plan).await?;
                 }
                 plan.domains.push(name.to_owned());
+                self.note_old_secrets(name, &record, plan)?;
                 if !self.is_dry_run {
                     let added = add_in_store(&self.target.host, self.config, name, &record, writes).await;
                     added.map_err(|error| refused(format!("{name} cannot be added again: {error}")))?;
                 }
             }
-            None => self.write(writes).await?,
+            None => self.write(name, writes).await?,
         }
         self.files_without_account(name, plan).await
     }
 
+    fn note_old_secrets(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+        plan: &mut Plan,
+    ) -> Result<(), BackupError> {
+        let has_secrets = !record.secrets.is_empty() || record.uploaded.is_some();
+        let saved = self.backup.summary.secret.as_ref().map(|secret| &secret.0);
+
+        if has_secrets && saved != secret::current(self.config)?.as_ref() {
+            plan.note(name, "The server secret has changed since the backup. Enter the passwords and the certificate of the domain again.");
+        }
+        Ok(())
+    }
+
     /// A saved list of administrators without the accounts that are gone.
-    async fn remaining_administrators(&self, domain: &str, saved: &Value, plan: &mut Plan) -> Result<Value, BackupError> {
+    async fn remaining_administrators(
+        &self,
+        domain: &str,
+        saved: &Value,
+        plan: &mut Plan,
+    ) -> Result<Value, BackupError> {
         let texts = saved.as_array().into_iter().flatten().filter_map(Value::as_str);
         let names: BTreeSet<_> = texts.filter_map(|text| BareJid::new(text).ok()).collect();
         let gone = self.gone(&names).await?;
 
         for name in &gone {
-            plan.note(domain, format!("{name} is no administrator any more, because the name is free or has a new holder."));
+            plan.note(
+                domain,
+                format!("{name} is no administrator any more, because the name is free or has a new holder."),
+            );
         }
         Ok(names.difference(&gone).map(|name| name.as_str()).collect())
     }
 
     /// The saved rules of a domain that has none.
     async fn missing_rules(&self, name: &str) -> Result<Option<RuleList>, BackupError> {
-        let Some(row) = self.missing(RULES.table, CLUSTER, self.saved.all(name, RULES.table)?).await?.pop() else {
+        let Some(row) = self.missing(RULES.table, CLUSTER, self.saved.all(name, RULES.table)?).await?.pop()
+        else {
             return Ok(None);
         };
 
-        let unusable = |why: String| refused(format!("the saved rules of {name} cannot be used ({why}). Use an earlier backup"));
+        let unusable = |why: String| {
+            refused(format!("the saved rules of {name} cannot be used ({why}). Use an earlier backup"))
+        };
         let saved = serde_json::from_slice(&row.value).map_err(|error| unusable(error.to_string()))?;
         RuleList::new(name, saved).map(Some).map_err(unusable)
     }
@@ -94,19 +121,26 @@ impl Restore<'_> {
         while let Some(batch) = rows.next_batch()? {
             let missing = self.missing(UPLOADS.table, name, batch).await?;
             plan.count(UPLOADS.name, missing.len());
-            self.write(missing.into_iter().map(|row| row.into_write(UPLOADS.table, name)).collect()).await?;
+            self.write(name, missing.into_iter().map(|row| row.into_write(UPLOADS.table, name)).collect())
+                .await?;
         }
         Ok(())
     }
 
     /// Restores the missing groups of the chosen domains, and the memberships of the `accepted` accounts.
     /// `accepted` has the addresses that were not refused.
-    pub(super) async fn groups(&self, accepted: &BTreeSet<BareJid>, plan: &mut Plan) -> Result<(), BackupError> {
+    pub(super) async fn groups(
+        &self,
+        accepted: &BTreeSet<BareJid>,
+        plan: &mut Plan,
+    ) -> Result<(), BackupError> {
         let mut created = BTreeSet::new();
         for (domain, record) in &self.scope.domains {
             for row in self.missing(GROUPS.table, domain, self.saved.all(domain, GROUPS.table)?).await? {
                 let id = GroupId::new(domain, &row.field);
-                let Some(group) = self.returning_group(&id, &row, record.is_some(), accepted, plan) else { continue };
+                let Some(group) = self.returning_group(&id, &row, record.is_some(), accepted, plan) else {
+                    continue;
+                };
                 plan.count(GROUPS.name, 1);
                 if !self.is_dry_run {
                     groups::put(&self.target.host, &id, &group).await.map_err(|error| failed(&id, &error))?;
@@ -116,7 +150,9 @@ impl Restore<'_> {
         }
 
         for owner in self.saved.owners(GROUP_MEMBERS.table) {
-            let Some(id) = owner.split_once('/').map(|(domain, id)| GroupId::new(domain, id)) else { continue };
+            let Some(id) = owner.split_once('/').map(|(domain, id)| GroupId::new(domain, id)) else {
+                continue;
+            };
             self.members(&id, created.contains(&id), accepted, plan).await?;
         }
         Ok(())
@@ -136,22 +172,34 @@ impl Restore<'_> {
             return None;
         };
         if group.is_from_directory {
-            plan.note(id, "The synchronisation with the directory creates this group again, without its rooms.");
+            plan.note(
+                id,
+                "The synchronisation with the directory creates this group again, without its rooms.",
+            );
             return None;
         }
 
         if group.role.take_if(|role| !is_domain_new || *role != Role::DomainAdmin).is_some() {
-            plan.note(id, "The group returns without its role. Check its members, and give it the role again.");
+            plan.note(
+                id,
+                "The group returns without its role. Check its members, and give it the role again.",
+            );
         }
         for room in std::mem::take(&mut group.rooms) {
             match accepted.contains(&room) {
                 true => drop(group.rooms.insert(room)),
-                false => plan.note(id, format!("The group returns without the room {room}, which this restore does not bring.")),
+                false => plan.note(
+                    id,
+                    format!("The group returns without the room {room}, which this restore does not bring."),
+                ),
             }
         }
 
         let checked = group.check(id, &self.config.options);
-        checked.map_err(|error| plan.note(id, format!("The group does not return. {error}"))).ok().map(|()| group)
+        checked
+            .map_err(|error| plan.note(id, format!("The group does not return. {error}")))
+            .ok()
+            .map(|()| group)
     }
 
     /// Adds the missing members of a group. `is_created`: this run has restored the group.
@@ -173,14 +221,20 @@ impl Restore<'_> {
         while let Some(batch) = rows.next_batch()? {
             let member = |row: Row| {
                 let address = BareJid::stored(&row.field).ok().filter(|it| accepted.contains(it))?;
-                Some(Member { address, name: String::from_utf8(row.value).ok().filter(|name| !name.is_empty()) })
+                Some(Member {
+                    address,
+                    name: String::from_utf8(row.value).ok().filter(|name| !name.is_empty()),
+                })
             };
             let missing = self.missing(GROUP_MEMBERS.table, &owner, batch).await?;
             let members: Vec<_> = missing.into_iter().filter_map(member).collect();
 
             if !is_open {
                 for Member { address, .. } in &members {
-                    plan.note(address, format!("It does not join the group {id} again, because that group gives a role."));
+                    plan.note(
+                        address,
+                        format!("It does not join the group {id} again, because that group gives a role."),
+                    );
                 }
                 continue;
             }

@@ -6,6 +6,7 @@ use jid::BareJid;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{REMOVALS, references};
 use muster_proto::hooks::{FEATURES, States};
+use muster_proto::maintenance::{self, Mark};
 use muster_proto::options::HostKind;
 use muster_proto::pubsub::Nodes;
 use muster_proto::room::{KEY_STATE, ROOM, ROOMS};
@@ -67,6 +68,12 @@ impl Restore<'_> {
         let (Some(saved), false) = (self.saved_states(address)?, self.has_damaged_record(address)?) else {
             return Ok(Holder::Refused(DAMAGED));
         };
+        let fields = self.saved.all(address.as_str(), FEATURES.table)?;
+        if fields.iter().any(|row| row.field == maintenance::FIELD && Mark::decode(&row.value).is_new) {
+            return Ok(Holder::Refused(
+                "The backup was made during its import or restore. Use another backup.",
+            ));
+        }
 
         match kind {
             HostKind::Users => self.holder_of_account(address).await,
@@ -90,8 +97,15 @@ impl Restore<'_> {
 
     /// Whether a saved value cannot be decoded, and its loss could grant access.
     fn has_damaged_record(&self, address: &BareJid) -> Result<bool, BackupError> {
-        for table in catalogue::all().filter(|it| it.damaged == Damaged::Fail && tables::is_read_for_address(it)) {
-            if self.saved.all(address.as_str(), table)?.iter().any(|row| !(table.decodes)(&row.field, &row.value)) {
+        for table in
+            catalogue::all().filter(|it| it.damaged == Damaged::Fail && tables::is_read_for_address(it))
+        {
+            if self
+                .saved
+                .all(address.as_str(), table)?
+                .iter()
+                .any(|row| !(table.decodes)(&row.field, &row.value))
+            {
                 return Ok(true);
             }
         }
@@ -100,11 +114,17 @@ impl Restore<'_> {
 
     async fn holder_of_account(&self, address: &BareJid) -> Result<Holder, BackupError> {
         if let Some(present) = self.target.account(address).await? {
-            return Ok(if self.is_saved_holder(address, &present) { Holder::Same } else { Holder::Refused(NEW_HOLDER) });
+            return Ok(if self.is_saved_holder(address, &present) {
+                Holder::Same
+            } else {
+                Holder::Refused(NEW_HOLDER)
+            });
         }
 
         Ok(match self.target.read(REMOVALS.contains(address.domain().as_str(), address.as_str())).await? {
-            true => Holder::Refused("Its removal is not complete. Run the command again in a minute, while a node runs."),
+            true => Holder::Refused(
+                "Its removal is not complete. Run the command again in a minute, while a node runs.",
+            ),
             false => Holder::None,
         })
     }
@@ -125,7 +145,8 @@ impl Restore<'_> {
     }
 
     async fn holder_of_node(&self, address: &BareJid, saved: &States) -> Result<Holder, BackupError> {
-        let Some(present) = decode_states(address, self.target.read(FEATURES.raw().all(address)).await?) else {
+        let Some(present) = decode_states(address, self.target.read(FEATURES.raw().all(address)).await?)
+        else {
             return Ok(Holder::Refused("The store has a damaged record of it. Delete the node first."));
         };
 
@@ -145,7 +166,8 @@ impl Restore<'_> {
 
     /// Those of these names whose saved account neither exists nor returns. A right for such a name would reach another person.
     pub(super) async fn gone(&self, names: &BTreeSet<BareJid>) -> Result<BTreeSet<BareJid>, BackupError> {
-        let doubtful: Vec<_> = names.iter().filter(|it| self.is_local(it) && !self.returning.contains(*it)).collect();
+        let doubtful: Vec<_> =
+            names.iter().filter(|it| self.is_local(it) && !self.returning.contains(*it)).collect();
         let mut gone = BTreeSet::new();
 
         for name in doubtful {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::options::HostKind;
 use muster_proto::store::Collection;
 use serde::Serialize;
 
@@ -54,6 +55,14 @@ impl Plan {
     pub(super) fn count(&mut self, table: Collection, records: usize) {
         if records > 0 {
             *self.records.entry(table).or_default() += records as u64;
+        }
+    }
+
+    pub(super) fn counts(&mut self, kind: HostKind) -> &mut AddressCounts {
+        match kind {
+            HostKind::Users => &mut self.accounts,
+            HostKind::Rooms => &mut self.rooms,
+            HostKind::PubSub | HostKind::Upload => &mut self.nodes,
         }
     }
 

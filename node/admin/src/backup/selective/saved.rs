@@ -67,7 +67,7 @@ impl SavedHolders {
     /// Stands for a holder whose record is damaged. No present holder equals it.
     const UNKNOWN: u64 = u64::MAX;
 
-    pub(super) fn read(backup: &VerifiedBackup, chosen: &BTreeSet<String>) -> Result<Self, BackupError> {
+    pub(super) fn read(backup: &VerifiedBackup, chosen: &BTreeSet<BareJid>) -> Result<Self, BackupError> {
         let configured = backup.summary.header.domains.iter().map(|name| (name.clone(), None));
         let mut holders =
             Self { generations: HashMap::new(), domains: configured.collect(), records: BTreeMap::new() };
@@ -83,7 +83,7 @@ impl SavedHolders {
         Ok(holders)
     }
 
-    fn add(&mut self, record: &Record<'_>, chosen: &BTreeSet<String>) {
+    fn add(&mut self, record: &Record<'_>, chosen: &BTreeSet<BareJid>) {
         if record.collection == CREDENTIALS.name {
             let credentials = serde_json::from_slice::<Credentials>(record.value);
             let generation = credentials.map_or(Some(Self::UNKNOWN), |it| it.generation);
@@ -95,7 +95,8 @@ impl SavedHolders {
             let domain = serde_json::from_slice::<DomainRecord>(record.value).ok();
             let created = domain.as_ref().map_or(Self::UNKNOWN, |domain| domain.created);
             self.domains.entry(name.to_owned()).or_insert(Some(created));
-            self.records.extend(domain.filter(|_| chosen.contains(name)).map(|it| (name.to_owned(), it)));
+            let is_chosen = BareJid::stored(name).is_ok_and(|name| chosen.contains(&name));
+            self.records.extend(domain.filter(|_| is_chosen).map(|it| (name.to_owned(), it)));
         }
     }
 
@@ -148,7 +149,11 @@ pub(super) struct SavedRecords {
 
 impl SavedRecords {
     /// `directory` is the preferred place of the temporary file.
-    pub(super) fn read(backup: &VerifiedBackup, scope: &Scope, directory: &Path) -> Result<Self, BackupError> {
+    pub(super) fn read(
+        backup: &VerifiedBackup,
+        scope: &Scope,
+        directory: &Path,
+    ) -> Result<Self, BackupError> {
         let file = tempfile::tempfile_in(directory).or_else(|_| tempfile::tempfile())?;
         let mut spool = Spool { output: BufWriter::new(&file), length: 0, extents: BTreeMap::new() };
         let mut uploads = BTreeMap::new();
@@ -203,7 +208,11 @@ impl SavedRecords {
     }
 
     /// The value of a document.
-    pub(super) fn document(&self, owner: &str, table: &'static Table) -> Result<Option<Vec<u8>>, BackupError> {
+    pub(super) fn document(
+        &self,
+        owner: &str,
+        table: &'static Table,
+    ) -> Result<Option<Vec<u8>>, BackupError> {
         Ok(self.all(owner, table)?.pop().map(|row| row.value))
     }
 }

@@ -14,17 +14,6 @@ use muster_runtime::settings::Editor;
 use super::saved::SavedHolders;
 use crate::backup::{BackupError, refused};
 
-/// The names to restore.
-#[derive(Clone, Debug, Default)]
-pub struct Selection {
-    /// Single accounts.
-    pub accounts: BTreeSet<BareJid>,
-    /// Single rooms.
-    pub rooms: BTreeSet<BareJid>,
-    /// Whole domains, in their normal form.
-    pub domains: BTreeSet<String>,
-}
-
 /// A selection whose domains have passed the checks.
 pub(super) struct Scope {
     /// The addresses that the operator has named.
@@ -38,14 +27,14 @@ pub(super) struct Scope {
 impl Scope {
     /// Checks the domains of a selection, and adds the removed ones to `config.options.domains`.
     pub(super) async fn of(
-        selection: &Selection,
+        names: &BTreeSet<BareJid>,
         saved: &SavedHolders,
         config: &Config,
         storage: &dyn Storage,
     ) -> Result<Self, BackupError> {
         let mut scope = Self { named: BTreeSet::new(), domains: BTreeMap::new(), hosts: BTreeSet::new() };
 
-        for name in &selection.domains {
+        for name in names.iter().filter(|name| name.node().is_none()).map(|name| name.as_str()) {
             let present = config.options.domain(name).map(|domain| Domain::clone(&domain));
             let (domain, record) = match present {
                 Some(domain) => {
@@ -54,22 +43,21 @@ impl Scope {
                 }
                 None => {
                     let (domain, record) = removed_domain(name, saved, config, storage).await?;
-                    config.options.domains.apply([(name.clone(), Some(domain.clone()))]);
+                    config.options.domains.apply([(name.to_owned(), Some(domain.clone()))]);
                     (domain, Some(record))
                 }
             };
             scope.hosts.extend(domain.hosts().map(|(host, _)| host.to_owned()));
-            scope.domains.insert(name.clone(), record);
+            scope.domains.insert(name.to_owned(), record);
         }
 
-        let accounts = selection.accounts.iter().map(|address| (address, HostKind::Users, "an account"));
-        let rooms = selection.rooms.iter().map(|address| (address, HostKind::Rooms, "a room"));
-        for (address, kind, what) in accounts.chain(rooms) {
-            let found = config.options.domains.find(address.domain().as_str());
-            let found = found.filter(|(_, found)| *found == kind && address.node().is_some());
+        for address in names.iter().filter(|name| name.node().is_some()) {
+            let host = address.domain().as_str();
+            let found = config.options.domains.find(host);
+            let found = found.filter(|(_, kind)| matches!(kind, HostKind::Users | HostKind::Rooms));
             let Some(domain) = found.map(|(domain, _)| Domain::clone(&domain)) else {
                 return Err(refused(format!(
-                    "{address} is not the address of {what} on this server. If its domain was removed, use --domain"
+                    "this server has no accounts or rooms at {host}. If the domain was removed, restore the whole domain"
                 )));
             };
             if !scope.has_domain(&domain.name) {
@@ -87,7 +75,8 @@ impl Scope {
 
     /// Whether this account, room or publish-subscribe node is chosen.
     pub(super) fn has_address(&self, address: &str) -> bool {
-        self.named.contains(address) || address.split_once('@').is_some_and(|(_, host)| self.hosts.contains(host))
+        self.named.contains(address)
+            || address.split_once('@').is_some_and(|(_, host)| self.hosts.contains(host))
     }
 }
 
@@ -96,11 +85,17 @@ fn not_saved(name: &str) -> BackupError {
 }
 
 /// Checks that a domain of the cluster is the one in the backup. The operator alone writes the configuration file.
-async fn check_holder(domain: &Domain, saved: &SavedHolders, storage: &dyn Storage) -> Result<(), BackupError> {
+async fn check_holder(
+    domain: &Domain,
+    saved: &SavedHolders,
+    storage: &dyn Storage,
+) -> Result<(), BackupError> {
     let name = &domain.name;
     let created = *saved.domains.get(name).ok_or_else(|| not_saved(name))?;
     if domain.state == DomainState::Removing {
-        return Err(refused(format!("{name} is being removed. Run the command again when its data is erased")));
+        return Err(refused(format!(
+            "{name} is being removed. Run the command again when its data is erased"
+        )));
     }
 
     let present = DOMAINS.with(Codec::<DomainRecord>::JSON).get(CLUSTER, name).read(storage).await?;
@@ -121,16 +116,22 @@ async fn removed_domain(
 ) -> Result<(Domain, DomainRecord), BackupError> {
     let record = match (saved.domains.get(name).ok_or_else(|| not_saved(name))?, saved.records.get(name)) {
         (None, _) => {
-            return Err(refused(format!("{name} was a [[domain]] of the configuration file. Add it there first")));
+            return Err(refused(format!(
+                "{name} was a [[domain]] of the configuration file. Add it there first"
+            )));
         }
         (Some(_), Some(record)) if record.state != DomainState::Removing => record,
         (Some(_), _) => {
-            return Err(refused(format!("in the backup, {name} is damaged or is being removed. Use an earlier backup")));
+            return Err(refused(format!(
+                "in the backup, {name} is damaged or is being removed. Use an earlier backup"
+            )));
         }
     };
     // As for `muster domain add`: the token can belong to a tenant who had the name in between.
     if let Some(token) = Editor::new(config, storage).token_of_domain(name).await? {
-        return Err(refused(format!("a former domain {name} still has a token: run `muster token remove {token}`")));
+        return Err(refused(format!(
+            "a former domain {name} still has a token: run `muster token remove {token}`"
+        )));
     }
     crate::domains::check_count(&config.options).map_err(refused)?;
 

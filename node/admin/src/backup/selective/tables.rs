@@ -6,12 +6,14 @@ use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::archive::ARCHIVE_SIZE;
 use muster_proto::groups::GROUPS;
 use muster_proto::runtime_settings::SETTINGS;
+use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::session::roster::REQUESTS;
-use muster_proto::store::catalogue::{Flag, Moved, RecordOwner, Removal, Table};
+use muster_proto::store::catalogue::{Flag, Moved, RecordOwner, Removal, Shape, Table};
 
 /// Whether the removal of an account or a room erases its record in this table.
 pub(super) fn is_erased(table: &Table) -> bool {
-    let is_of_address = matches!(table.owner, RecordOwner::Account | RecordOwner::Room | RecordOwner::Address);
+    let is_of_address =
+        matches!(table.owner, RecordOwner::Account | RecordOwner::Room | RecordOwner::Address);
 
     is_of_address && table.removal != Removal::Keep
 }
@@ -34,6 +36,15 @@ pub(super) fn is_data(table: &Table) -> bool {
         && !gives_access
         && !is_derived(table)
         && table.name != REQUESTS.name
+}
+
+/// Whether an account removes values from the table when it has handled them: its waiting messages, and its list of chats.
+/// An existing account does not get these again.
+pub(super) fn is_consumed(table: &Table) -> bool {
+    let is_beside_archive = table.flags.contains(&Flag::WithArchives) && table.shape != Shape::Log;
+
+    table.owner == RecordOwner::Account && is_beside_archive
+        || [OFFLINE.name, WAITING.name].contains(&table.name)
 }
 
 /// Whether the table is a list of a domain or a service whose field belongs to an address.

@@ -1,7 +1,6 @@
 //! The uploaded files of the restored accounts and domains.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
 use muster_proto::store::FieldRange;
@@ -26,7 +25,10 @@ async fn blocking<T: Send + 'static>(
 
 impl Restore<'_> {
     /// The paths of the unexpired uploads of these accounts and domains.
-    pub(super) fn uploads<'a>(&self, owners: impl Iterator<Item = &'a str>) -> Result<BTreeSet<String>, BackupError> {
+    pub(super) fn uploads<'a>(
+        &self,
+        owners: impl Iterator<Item = &'a str>,
+    ) -> Result<BTreeSet<String>, BackupError> {
         let mut paths = BTreeSet::new();
 
         for owner in owners {
@@ -38,7 +40,11 @@ impl Restore<'_> {
     }
 
     /// Takes these files from the queues of deletions. The removal of an account has put them there.
-    pub(super) async fn keep_files(&self, paths: &BTreeSet<String>, domains: BTreeSet<&str>) -> Result<(), BackupError> {
+    pub(super) async fn keep_files(
+        &self,
+        paths: &BTreeSet<String>,
+        domains: BTreeSet<&str>,
+    ) -> Result<(), BackupError> {
         if self.is_dry_run || paths.is_empty() {
             return Ok(());
         }
@@ -52,18 +58,18 @@ impl Restore<'_> {
                 let entries = self.target.read(DISCARDED_FILES.names(&domain, range.clone())).await?;
                 let Some(last) = entries.last() else { break };
                 range.after.clone_from(last);
-                self.write(entries.iter().filter(is_kept).map(|it| DISCARDED_FILES.remove(&domain, it)).collect()).await?;
+                self.write(
+                    &domain,
+                    entries.iter().filter(is_kept).map(|it| DISCARDED_FILES.remove(&domain, it)).collect(),
+                )
+                .await?;
             }
         }
         Ok(())
     }
 
     /// Copies those of these files that the backup has and the store of files lacks. Returns their number.
-    pub(super) async fn copy_files(
-        &self,
-        backup: &Arc<VerifiedBackup>,
-        mut paths: BTreeSet<String>,
-    ) -> Result<u64, BackupError> {
+    pub(super) async fn copy_files(&self, mut paths: BTreeSet<String>) -> Result<u64, BackupError> {
         paths.retain(|path| self.saved.uploads.get(path) == Some(&true));
         let locations = Vec::from_iter(paths.iter().filter_map(|path| unexpired(self.config, path)));
         if locations.is_empty() {
@@ -71,10 +77,11 @@ impl Restore<'_> {
         }
         let Some(files) = FileStore::of(self.config)? else { return Ok(0) };
         if !self.is_dry_run && matches!(files, FileStore::Directory(_)) {
-            FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max).map_err(refused)?;
+            FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max)
+                .map_err(refused)?;
         }
 
-        let (backup, is_dry_run) = (backup.clone(), self.is_dry_run);
+        let (backup, is_dry_run) = (self.backup.clone(), self.is_dry_run);
         blocking(move || {
             let mut missing = BTreeSet::new();
             for location in locations {

@@ -1,0 +1,309 @@
+//! Restores some accounts, rooms or domains from a backup, while nodes may run. `docs/backup.md` describes the rules.
+//!
+//! The same code runs twice. The first run writes nothing, and finds the addresses that lack something. A dry run ends there.
+//! The second run takes only these addresses into [maintenance](muster_proto::maintenance), checks their holders again, and
+//! writes what is missing. Nothing present is replaced, so the same command continues an interrupted restore.
+
+mod access;
+mod address;
+mod domain;
+mod holders;
+mod plan;
+mod saved;
+mod scope;
+mod tables;
+mod uploads;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jid::BareJid;
+use muster_actors::storage::Storage;
+use muster_config::Config;
+use muster_import_writer::jobs::JobKind;
+use muster_import_writer::{Installation, Target};
+use muster_proto::accounts::stored::ACCOUNTS;
+use muster_proto::hooks::Features;
+use muster_proto::maintenance::Mark;
+use muster_proto::options::HostKind;
+use muster_proto::store::Write;
+use muster_runtime::audit_log;
+
+use self::address::AddressRestore;
+use self::holders::Holder;
+pub use self::plan::{AddressCounts, Note, Plan};
+pub use self::saved::VerifiedBackup;
+use self::saved::{SavedHolders, SavedRecords};
+use self::scope::Scope;
+use super::{BackupError, refused};
+
+/// The number of existing addresses that are out of service at the same time.
+const INTERRUPTED_MAX: usize = 16;
+
+/// The choices of the operator.
+pub struct Selection {
+    /// Accounts, rooms and whole domains.
+    pub names: BTreeSet<BareJid>,
+    /// Whether uploaded files return.
+    pub has_files: bool,
+    /// Nothing is written.
+    pub is_dry_run: bool,
+}
+
+/// Restores the parts of a selection that the cluster lacks. `config` has the stored domains and settings.
+///
+/// # Errors
+/// A chosen name is not in the backup or has a new holder, or a quota is too small: then nothing was written.
+/// After a failure of the store or the cluster, the same call continues.
+pub async fn restore(
+    config: &Config,
+    installation: &dyn Installation,
+    storage: Arc<dyn Storage>,
+    backup: VerifiedBackup,
+    selection: &Selection,
+) -> Result<Plan, BackupError> {
+    // The features register the types of their states.
+    drop(Features::new(muster_features::all()));
+    let target = Target::open(installation, storage.clone(), JobKind::Restore, selection.is_dry_run).await?;
+
+    let holders = SavedHolders::read(&backup, &selection.names)?;
+    let scope = Scope::of(&selection.names, &holders, config, &*storage).await?;
+    let saved = SavedRecords::read(&backup, &scope, &config.node.data)?;
+    let mut restore = Restore {
+        config,
+        target: &target,
+        backup: Arc::new(backup),
+        has_files: selection.has_files,
+        scope,
+        holders,
+        saved,
+        returning: BTreeSet::new(),
+        is_dry_run: true,
+    };
+
+    let survey = restore.survey().await?;
+    if selection.is_dry_run {
+        return Ok(survey.plan);
+    }
+
+    restore.is_dry_run = false;
+    let names = Vec::from_iter(selection.names.iter().map(|name| name.as_str())).join(", ");
+    audit_log::record_command(config, &*storage, "restore", &names).await?;
+    let restored = target.run(restore.apply(survey)).await;
+    restored.map_err(|error| {
+        refused(format!("the restore is incomplete: {error}\nThe same command continues it"))
+    })
+}
+
+/// One restore.
+struct Restore<'a> {
+    config: &'a Config,
+    target: &'a Target<'a>,
+    backup: Arc<VerifiedBackup>,
+    has_files: bool,
+    scope: Scope,
+    holders: SavedHolders,
+    saved: SavedRecords,
+    /// The chosen addresses whose names are free.
+    returning: BTreeSet<BareJid>,
+    /// The present run writes nothing.
+    is_dry_run: bool,
+}
+
+/// A saved address that the operator has chosen.
+struct Candidate {
+    address: BareJid,
+    kind: HostKind,
+    holder: Holder,
+}
+
+/// The result of the run without writes.
+struct Survey {
+    plan: Plan,
+    candidates: Vec<Candidate>,
+    /// The existing addresses that lack something, or that an interrupted run has left in maintenance.
+    incomplete: BTreeSet<BareJid>,
+}
+
+impl Restore<'_> {
+    async fn survey(&mut self) -> Result<Survey, BackupError> {
+        let mut candidates = vec![];
+        for (address, kind) in self.addresses() {
+            candidates.push(Candidate { holder: self.holder(&address, kind).await?, address, kind });
+        }
+        self.check_named(&candidates)?;
+        self.check_quotas(&candidates).await?;
+        self.note_returning(&candidates);
+
+        let (mut plan, mut incomplete) = (Plan::default(), BTreeSet::new());
+        self.domains(&mut plan).await?;
+        for candidate in &candidates {
+            let has_changes = self.address(candidate, &mut plan).await?;
+            if candidate.holder == Holder::Same
+                && (has_changes || self.target.read(Mark::select(&candidate.address)).await?.is_some())
+            {
+                incomplete.insert(candidate.address.clone());
+            }
+        }
+        self.groups_and_files(&candidates, &mut plan).await?;
+        Ok(Survey { plan, candidates, incomplete })
+    }
+
+    async fn apply(
+        &mut self,
+        Survey { mut candidates, incomplete, .. }: Survey,
+    ) -> Result<Plan, BackupError> {
+        let mut plan = Plan::default();
+        self.target.begin().await?;
+        self.domains(&mut plan).await?;
+
+        // The free names stay out of service until the end, because their rights and contacts refer to each other.
+        let free = Vec::from_iter(self.returning.iter().cloned());
+        self.target.begin_maintenance(&free).await?;
+        for candidate in candidates.iter_mut().filter(|it| it.holder == Holder::None) {
+            candidate.holder = self.holder(&candidate.address, candidate.kind).await?;
+        }
+        self.note_returning(&candidates);
+
+        let total = (free.len() + incomplete.len()) as u64;
+        let mut done = 0;
+        let mut existing = vec![];
+        for candidate in &mut candidates {
+            match candidate.holder {
+                Holder::Same if incomplete.contains(&candidate.address) => existing.push(candidate),
+                Holder::Same if !self.target.may_write(&candidate.address) => {
+                    plan.counts(candidate.kind).unchanged += 1
+                }
+                _ => {
+                    self.address(candidate, &mut plan).await?;
+                    done += 1;
+                    self.target.set_progress(done, total);
+                }
+            }
+        }
+        for some in existing.chunks_mut(INTERRUPTED_MAX) {
+            self.complete(some, &mut plan).await?;
+            done += some.len() as u64;
+            self.target.set_progress(done, total);
+        }
+        self.groups_and_files(&candidates, &mut plan).await?;
+
+        for domain in self.target.finish(|_| false).await? {
+            let advice = JobKind::Restore.advice(&domain);
+            plan.note(
+                &domain,
+                format!("An interrupted restore has left other addresses out of service. {advice}."),
+            );
+        }
+        Ok(plan)
+    }
+
+    /// Gives existing addresses their missing data. Their sessions end, and can return at once afterwards.
+    async fn complete(&self, candidates: &mut [&mut Candidate], plan: &mut Plan) -> Result<(), BackupError> {
+        let addresses = Vec::from_iter(candidates.iter().map(|it| it.address.clone()));
+        self.target.begin_maintenance(&addresses).await?;
+
+        for candidate in candidates {
+            candidate.holder = match self.holder(&candidate.address, candidate.kind).await? {
+                Holder::None => Holder::Refused("It was removed during the restore."),
+                holder => holder,
+            };
+            self.address(candidate, plan).await?;
+        }
+        Ok(self.target.end_maintenance(&addresses).await?)
+    }
+
+    /// Fails unless each account and room that the operator has named can return.
+    fn check_named(&self, candidates: &[Candidate]) -> Result<(), BackupError> {
+        for name in &self.scope.named {
+            let reason = match candidates.iter().find(|it| it.address.as_str() == name).map(|it| it.holder) {
+                None => "The backup has no such account or persistent room. Use another backup.",
+                Some(Holder::Refused(reason)) => reason,
+                Some(Holder::None | Holder::Same) => continue,
+            };
+            return Err(refused(format!("nothing was restored, because {name} is refused. {reason}")));
+        }
+        Ok(())
+    }
+
+    async fn check_quotas(&self, candidates: &[Candidate]) -> Result<(), BackupError> {
+        let mut new_accounts = BTreeMap::<&str, u64>::new();
+        for candidate in
+            candidates.iter().filter(|it| it.kind == HostKind::Users && it.holder == Holder::None)
+        {
+            *new_accounts.entry(candidate.address.domain().as_str()).or_default() += 1;
+        }
+
+        for (domain, new) in new_accounts {
+            let Some(quota) = self.config.options.domain(domain).and_then(|it| it.quota.accounts_max) else {
+                continue;
+            };
+            let needed = self.target.read(ACCOUNTS.count(domain)).await? + new;
+            if needed > quota {
+                return Err(refused(format!(
+                    "nothing was restored, because {domain} would have {needed} accounts, and its quota is {quota}. \
+                     Raise the quota, or choose fewer accounts"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn note_returning(&mut self, candidates: &[Candidate]) {
+        let free = candidates.iter().filter(|it| it.holder == Holder::None);
+        self.returning = free.map(|it| it.address.clone()).collect();
+    }
+
+    async fn domains(&self, plan: &mut Plan) -> Result<(), BackupError> {
+        for (name, record) in &self.scope.domains {
+            self.domain(name, record.as_ref(), plan).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores and counts one address. Returns whether it has lacked a record.
+    async fn address(&self, candidate: &Candidate, plan: &mut Plan) -> Result<bool, BackupError> {
+        let (address, kind) = (&candidate.address, candidate.kind);
+        if let Holder::Refused(reason) = candidate.holder {
+            plan.note(address, format!("It does not return. {reason}"));
+            plan.counts(kind).refused += 1;
+            return Ok(false);
+        }
+
+        let (is_new, records_before) = (candidate.holder == Holder::None, plan.total());
+        AddressRestore { restore: self, plan: &mut *plan, address, kind, is_new }.run().await?;
+        let has_changes = plan.total() > records_before;
+
+        let counts = plan.counts(kind);
+        match (is_new, has_changes) {
+            (true, _) => counts.restored += 1,
+            (false, true) => counts.completed += 1,
+            (false, false) => counts.unchanged += 1,
+        }
+        Ok(has_changes)
+    }
+
+    async fn groups_and_files(&self, candidates: &[Candidate], plan: &mut Plan) -> Result<(), BackupError> {
+        let accepted = candidates.iter().filter(|it| !matches!(it.holder, Holder::Refused(_)));
+        let accepted: BTreeSet<_> = accepted.map(|it| it.address.clone()).collect();
+        self.groups(&accepted, plan).await?;
+
+        let domains = || self.scope.domains.keys().map(String::as_str);
+        let paths = self.uploads(accepted.iter().map(|address| address.as_str()).chain(domains()))?;
+        self.keep_files(&paths, accepted.iter().map(|it| it.domain().as_str()).chain(domains()).collect())
+            .await?;
+        if self.has_files {
+            plan.files = self.copy_files(paths).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores writes, unless this run writes nothing. Those to the records of `owner` take effect together, after the others.
+    async fn write(&self, owner: &str, writes: Vec<Write>) -> Result<(), BackupError> {
+        if !self.is_dry_run {
+            self.target.write(owner, writes);
+            self.target.flush().await?;
+        }
+        Ok(())
+    }
+}
