@@ -116,7 +116,7 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 test-interop: quick
 	tests/interop/run $(QUICK)
 	node tests/interop/backoff.mjs
-	$(MIGRATION) prosody-files changes
+	$(MIGRATION) prosody-files live changes
 
 # The test of the import uses the Python environment of test-interop.
 MIGRATION = $(TARGET)/interop/venv/bin/python -B tests/import/migration.py $(or $(MUSTER),$(QUICK))

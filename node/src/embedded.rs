@@ -111,7 +111,7 @@ const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"
     "domains.js" "room-settings.js" "servers.js" "setting-pages.js" "support-bundle.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
-    "limited-addresses.js" "logins.js" "trace.js"
+    "imports.js" "limited-addresses.js" "logins.js" "trace.js"
     "groups.js" "sites.js" "history.js" "integrations.js"
 );
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """`muster import` against real processes and clients. It needs slixmpp.
 
-Usage: migration.py MUSTER [CASE...]   A case is the name of an archive, `changes`, `names`, `interruption` or `cluster`. The default is all.
+Usage: migration.py MUSTER [CASE...]   A case is the name of an archive, `live`, `changes`, `names`, `interruption` or `cluster`. The default is all.
 """
 import asyncio
 import contextlib
@@ -145,6 +145,23 @@ async def logins_and_old_ids(server):
     await ada.disconnect()
 
 
+def live(servers):
+    """A running node serves the imported data at once, also for a room that it had in memory as a missing one."""
+    server = Server(servers, "live", "prosody-files")
+    run(*server.command("user", "add", "native@island.example"), input="native-password\n")
+
+    async def load_room():
+        native = await server.login("native@island.example", "native-password")
+        await native.answers_to(f"<message to='{LOBBY}' type='groupchat'><body>Anybody?</body></message>")
+        await native.disconnect()
+
+    with server.running():
+        asyncio.run(load_room())
+        server.imports()
+        server.compare()
+        asyncio.run(logins_and_old_ids(server))
+
+
 def changes(servers):
     """Both servers change data between two runs."""
     server = Server(servers, "changes", "prosody-files")
@@ -159,8 +176,7 @@ def changes(servers):
         await asyncio.gather(ada.disconnect(), zoe.disconnect())
 
     with server.running():
-        code, text = server.fails("import", server.source)
-        assert code == 75 and "Stop all nodes" in text, text
+        server.imports()
         server.imports("--dry-run")
         asyncio.run(use())
         run(*server.command("user", "remove", "4711@harbour.example"))
@@ -248,7 +264,7 @@ def interruption(servers):
 
     until("the import writes messages", has_messages)
     code, text = killed.fails("import", killed.source)
-    assert code == 75 and "another import" in text or process.poll() == 0, text
+    assert code == 69 and "another import" in text or process.poll() == 0, text
     process.kill()
     process.wait()
     killed.imports()
@@ -274,7 +290,7 @@ def cluster(servers):
         addresses = [f"--set=listener.{index}.address=127.0.0.1:{port}" for index, port in enumerate(ports)]
         run(servers.binary, "join", token, "--dir", servers.dir / name, "--name", name, *addresses)
         nodes.append(servers.serve(servers.dir / name / "muster.toml"))
-    assert server.fails("import", server.source)[0] == 75
+    server.imports()
     server.compare(ports[0])
     for node in nodes:
         stop(node)
@@ -284,7 +300,7 @@ def cluster(servers):
 
 if __name__ == "__main__":
     logging.disable(logging.CRITICAL)
-    scenarios = {scenario.__name__: scenario for scenario in (changes, names, interruption, cluster)}
+    scenarios = {scenario.__name__: scenario for scenario in (live, changes, names, interruption, cluster)}
     for name in sys.argv[2:] or [*EXPECTED, *scenarios]:
         print(f"== {name}", flush=True)
         with Servers(sys.argv[1]) as servers:

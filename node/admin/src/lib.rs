@@ -9,6 +9,7 @@ pub mod domains;
 pub mod export;
 pub mod exposure;
 pub mod health;
+pub mod imports;
 pub mod invitations;
 pub mod join;
 pub mod link;

@@ -383,7 +383,9 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";
     "restore" ["--verify muster.backup", "muster.backup"];
-    "import" ["/var/lib/prosody --dry-run"];
+    "import" ["/var/lib/prosody --dry-run", "/var/lib/prosody --only example.net", "--cancel example.net"];
+    /// List the imports and restores that are running or were interrupted
+    "import list" [""] call: "GET /imports", list: "imports", columns: "domain kind state percent addresses since fix";
     "export" ["accounts", "accounts.xml --ejabberd"];
 
     /// The state of the cluster, further machines, its credentials, and recovery

@@ -2,6 +2,7 @@
 
 import { call, get, may, session, whoAmI } from "./api.js";
 import { h, update } from "./dom.js";
+import { imports } from "./imports.js";
 import { list } from "./list.js";
 import { action, ask, attempt, confirm, facts } from "./parts.js";
 import { history } from "./settings.js";
@@ -50,8 +51,13 @@ function all(main) {
     location.hash = `#${at(made.name)}`;
   };
   update(main, h("div", { class: "title" }, h("h1", null, "Domains"), action("nodes", "Add a domain", add, "main")));
-  main.append(shown.search, shown.body);
-  return { look: shown.look, every: 5_000 };
+  const unfinished = h("div");
+  main.append(shown.search, shown.body, unfinished);
+  const look = async () => {
+    await shown.look();
+    update(unfinished, await imports());
+  };
+  return { look, every: 5_000 };
 }
 
 /** The dialogs that change a domain. Each gives the patch for the values of its fields. */
@@ -113,7 +119,7 @@ function domain(main, name) {
   };
 
   async function look() {
-    const one = await get(at(name));
+    const [one, unfinished] = await Promise.all([get(at(name)), imports(name)]);
     const forms = dialogs(one);
     update(main,
       h("div", { class: "title" }, h("h1", null, one.name), one.source === "store" && one.state !== "removing" && h("span", { class: "buttons" },
@@ -138,6 +144,7 @@ function domain(main, name) {
         ["Files", usage(one.upload_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
         ["Memory of groups", usage(one.group_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
         ["Certificate", certificate(one.certificate)]),
+      unfinished,
       h("p", null, h("a", { href: `#${at(name)}/history` }, "History of changes")),
       h("p", { class: "soft" }, `Services: ${one.services.join(", ")}`));
   }

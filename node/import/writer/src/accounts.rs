@@ -15,7 +15,7 @@ use tokio::try_join;
 
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
-use super::target::patiently;
+use super::store::patiently;
 use super::{Import, Result};
 
 /// The field of the ledger with a [`Login`]. An account that has it came from an import.

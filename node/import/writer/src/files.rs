@@ -14,7 +14,7 @@ use muster_proto::upload::{FileLocation, IMPORTED_DAY};
 
 use super::accounts::{EXISTS_HERE, REMOVED_HERE};
 use super::report::{Kind, Outcome};
-use super::{Import, ImportError, Result, target};
+use super::{Import, ImportError, Result, store};
 
 /// The number of ids for the entries of imported files. They lie after [`IMPORTED_DAY`], and below 2^53.
 const IDS: u64 = 1 << 48;
@@ -43,7 +43,7 @@ impl Import<'_> {
             }
             // The messages of other users still have the link.
             Some(account) => account.domain().as_str().to_owned(),
-            None => self.domain_of(source).unwrap_or_else(|| target::OWNER.to_owned()),
+            None => self.domain_of(source).unwrap_or_else(|| store::OWNER.to_owned()),
         };
         self.warn_about_links(source);
         let path = location.path();
@@ -74,7 +74,7 @@ impl Import<'_> {
         match self.owner(account).and_then(|owner| owner.refusal) {
             Some(REMOVED_HERE) => Ok(true),
             Some(EXISTS_HERE) => Ok(false),
-            _ => Ok(!target::patiently(async || mirror::is_unused(&self.target.host, account).await).await?),
+            _ => Ok(!store::patiently(async || mirror::is_unused(&self.target.host, account).await).await?),
         }
     }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{REMOVED_HERE, Successor};
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
-use super::target::patiently;
+use super::store::patiently;
 use super::{Import, ImportError, Result};
 
 /// The beginning of the field of a group in the ledger of its domain.

@@ -24,11 +24,11 @@ mod removals;
 pub mod report;
 mod rooms;
 mod spool;
-mod target;
+mod store;
 
 pub use cancellation::{Cancelled, cancel};
 pub use ledger::{IMPORTS, Listing};
-pub use target::{Target, patiently};
+pub use store::{Target, patiently};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};

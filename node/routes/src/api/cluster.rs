@@ -233,6 +233,7 @@ pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let system = system(&shared)?;
     let nodes = query_all(&system, &rpc::Health).await;
     let mut warnings = health::warnings(&system.status(), &nodes);
+    warnings.extend(muster_admin::imports::warnings(&system).await);
     warnings.extend(muster_admin::directories::warnings(&system, &shared.stored_domains).await);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }

@@ -21,6 +21,7 @@ mod error;
 pub mod groups;
 mod history;
 mod idempotency;
+mod imports;
 mod invitations;
 mod limited_addresses;
 mod link;
@@ -289,6 +290,8 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/domains/{name}" NODES => domains::remove;
     /// `suspend` ends all sessions of an added domain and keeps its data; `resume` ends that. It needs an API token with all scopes.
     post "/domains/{name}/{action}" NODES => domains::act;
+    /// The imports and restores that are running or were interrupted, one for each domain.
+    get "/imports" by_handler(Scope::Read) => imports::list;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.

@@ -112,6 +112,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
+    ("GET /imports", "", ALL_READERS),
     ("GET /directories", "", ALL_READERS),
     ("GET /directories/{domain}", "", READERS),
     ("POST /directories/{domain}/sync {}", "", "capulet appointed accounts"),

@@ -7,6 +7,7 @@ mod derived;
 mod directory;
 mod domains;
 mod guides;
+mod import;
 mod init;
 mod join;
 mod log_levels;
