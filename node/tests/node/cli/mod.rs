@@ -15,6 +15,7 @@ mod login_attacks;
 mod manual;
 mod membership;
 mod references;
+mod restore_selection;
 mod secrets;
 mod support_bundle;
 
