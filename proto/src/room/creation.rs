@@ -35,6 +35,7 @@ impl Room {
         if !is_begun {
             self.commit(Change::Created { config: initial, locked: true }, step);
         }
+        self.create_key(step);
         let owner = requested.attr("owner").and_then(|owner| jid::BareJid::new(owner).ok());
         if let Some(owner) = &owner {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };

@@ -81,6 +81,7 @@ impl FileStore {
     ) -> Result<(), BackupError> {
         let stored = match self {
             Self::Directory(directory) => directory.begin(location).and_then(|(upload, mut file)| {
+                directory.reinstate(location)?;
                 match io::copy(content, &mut file)? == bytes {
                     true => upload.publish(&file),
                     false => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -77,6 +77,14 @@ impl FileDirectory {
         fs::remove_file(self.path_of(location)).or_else(except(io::ErrorKind::NotFound))
     }
 
+    /// Ends the revocation of a slot, because its file returns from a backup.
+    pub fn reinstate(&self, location: &FileLocation) -> io::Result<()> {
+        match fs::remove_dir(self.revocation_of(location)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            outcome => outcome,
+        }
+    }
+
     /// The path of a file.
     pub fn path_of(&self, location: &FileLocation) -> PathBuf {
         self.path.join(location.day().to_string()).join(location.file())

@@ -141,7 +141,12 @@ impl Restore<'_> {
         }
 
         let key = self.target.read(FEATURES.get(address, KEY_STATE)).await?;
-        Ok(if key == saved.json(KEY_STATE) { Holder::Same } else { Holder::Refused(NEW_HOLDER) })
+        // An older backup can have an unused room without a key. Only the mark of an interrupted restore identifies it.
+        let is_same = match saved.json(KEY_STATE) {
+            Some(saved) => key == Some(saved),
+            None => self.target.read(Mark::select(address)).await?.is_some_and(|mark| mark.is_new),
+        };
+        Ok(if is_same { Holder::Same } else { Holder::Refused(NEW_HOLDER) })
     }
 
     async fn holder_of_node(&self, address: &BareJid, saved: &States) -> Result<Holder, BackupError> {
