@@ -5,6 +5,8 @@ use std::ops::ControlFlow;
 
 use muster_actors::storage::{self, Record};
 use muster_cli::serve::Running;
+use muster_dev::child::Process;
+use muster_dev::postgres::Postgres;
 use muster_kit::client::Client;
 use muster_kit::poll_until;
 use muster_proto::accounts::LOCK;
@@ -38,7 +40,8 @@ const REMOTE: &str = "montague.lit";
 const REMOTE_SECRET: &str = "a secret of montague";
 
 struct Server {
-    _node: Running,
+    /// `None`: the node is another process.
+    _node: Option<Running>,
     scene: Scene,
     xmpp: SocketAddr,
     components: SocketAddr,
@@ -58,9 +61,22 @@ impl Server {
         ));
         crate::make_private(scene.file("secret", REMOTE_SECRET));
 
-        let server = Self { _node: scene.run(), scene, xmpp, components };
+        let server = Self { _node: Some(scene.run()), scene, xmpp, components };
         server.add(accounts);
         server
+    }
+
+    /// Starts a member of a cluster as a process.
+    fn start_member(scene: Scene, postgres: &Postgres) -> (Self, Process) {
+        let [xmpp, components] = [(); 2].map(|()| free_address());
+        let listener = format!("[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\nrate_limited = false\n");
+        scene.edit("[storage]", &format!("{listener}[auth]\niterations = 4096\n[storage]"));
+        scene.edit("path = \"db\"", &format!("kind = 'postgres'\nurl = '{}'", postgres.url()));
+
+        let process = scene.serve();
+        let ready = format!("http://{}/ready", scene.config().admin_listener().unwrap().address);
+        wait_until(|| http_client().get(&ready).call().is_ok_and(|response| response.status() == 200));
+        (Self { _node: None, scene, xmpp, components }, process)
     }
 
     fn run(&self, line: &str) -> String {
@@ -513,6 +529,8 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
     juliet.say(&format!("<message to='{HALL}' type='groupchat'><body>Welcome</body></message>"));
     juliet.until("<body>Welcome");
     assert!(archive(&mut juliet, &format!("to='{HALL}'")).contains("Welcome"));
+    let hats = |worn: Value| json!({ "hats": [{ "uri": "urn:host", "title": "Host", "hue": null }], "worn": worn });
+    server.write(FEATURES.set(HALL, "hats", &hats(json!({ JULIET: ["urn:host"], PARIS: ["urn:host"] })).to_string()));
     server.back_up();
 
     server.run(&format!("room remove {HALL}"));
@@ -523,6 +541,8 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
 
     let expected = [format!("{JULIET} owner"), format!("{NURSE} member"), format!("{TYBALT} outcast")];
     assert_eq!(server.affiliated(HALL), expected);
+    let restored_hats: Value = serde_json::from_str(&server.read(FEATURES.get(HALL, "hats")).unwrap()).unwrap();
+    assert_eq!(restored_hats, hats(json!({ JULIET: ["urn:host"] })));
     assert!(server.run("room list").contains(HALL));
     let [mut nurse, mut paris] = [NURSE, PARIS].map(|account| server.enter(account));
     nurse.join(HALL, "Nurse");
@@ -601,6 +621,10 @@ fn a_removed_domain_returns_with_all_its_parts() {
     let mut prince = server.enter(PRINCE);
     prince.until("Keep the peace");
     assert!(items(&mut prince, SERVICE, "laws").contains("No duels"));
+
+    server.remove(MERCUTIO);
+    server.run(&format!("domain set {VERONA} --accounts-max 1"));
+    assert!(server.refusal(MERCUTIO).contains("its quota is 1"));
 }
 
 #[test]
@@ -637,4 +661,32 @@ fn nobody_sees_an_interrupted_restore_and_it_can_be_continued_or_cancelled() {
     assert!(server.accepts(MERCUTIO, PASSWORD, ""));
     server.await_subscriptions(PRINCE, MERCUTIO);
     server.await_subscriptions(PRINCE, JULIET);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: make test-all"]
+fn a_restore_in_a_cluster_outlasts_the_death_of_a_node() {
+    let mut postgres = Postgres::temporary().unwrap();
+    postgres.start_empty("fsync = off").unwrap();
+    let scenes = super::membership::members(["node-a", "node-b", "node-c"]);
+    let [(a, _process_a), (b, _process_b), (_c, mut process_c)] = scenes.map(|it| Server::start_member(it, &postgres));
+    let contacts = [NURSE, TYBALT, PARIS, PETER];
+    a.add(&[JULIET, NURSE, TYBALT, PARIS, PETER]);
+    wait_until(|| !a.run("cluster health").contains("slots"));
+    contacts.into_iter().for_each(|contact| a.connect(JULIET, contact));
+    let [mut juliet, mut nurse] = [JULIET, NURSE].map(|account| b.enter(account));
+    send_message(&mut nurse, &mut juliet, JULIET, "Madam!");
+    assert!(archive(&mut juliet, "").contains("Madam!"));
+    a.back_up();
+    a.remove(JULIET);
+    assert!(!b.accepts(JULIET, PASSWORD, ""));
+
+    // The view still has the dead node when the command begins.
+    process_c.kill().unwrap();
+    assert_eq!(a.restore(JULIET)["accounts"]["restored"], 1);
+
+    contacts.into_iter().for_each(|contact| a.await_subscriptions(JULIET, contact));
+    let mut juliet = b.enter(JULIET);
+    assert_eq!(archive(&mut juliet, "").matches("Madam!").count(), 1);
+    send_message(&mut nurse, &mut juliet, JULIET, "Anon!");
 }
