@@ -220,6 +220,11 @@ impl Import<'_> {
 
     /// The writes that create an account, or the reason against it.
     async fn create(&self, address: &BareJid, account: &Account) -> Result<LoginChange> {
+        // Only a name of an earlier run is likely to be refused, and each run would mark it again.
+        if !self.target.may_write(address) && self.listing(address).await?.is_none() {
+            return Ok(LoginChange::NeedsMaintenance);
+        }
+
         let host = &self.target.host;
         let (listing, is_being_removed, generation) = try_join!(
             self.listing(address),

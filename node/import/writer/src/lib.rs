@@ -36,7 +36,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use jid::BareJid;
 use muster_actors::storage::Storage;
 use muster_cluster::ProcessLock;
@@ -221,17 +221,21 @@ impl Import<'_> {
 
             parts.retain(|part| self.includes(part));
             if let Some(Part::Archive(_)) = parts.first() {
-                archives.import(self, parts).await?;
+                // The store writes the messages of the chunk before, which this chunk does not read.
+                try_join(self.target.flush(), archives.import(self, parts)).await?;
             } else {
+                self.target.flush().await?;
                 self.import_parts(parts).await?;
+                self.target.flush().await?;
             }
-            self.target.flush().await?;
             self.target.set_progress(position.done, position.total);
             progress(position);
             if is_last {
                 break;
             }
         }
+        self.target.flush().await?;
+
         archives.finish(self);
         self.merge_open_sections().await?;
         self.remove_missing().await?;

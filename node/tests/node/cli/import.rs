@@ -2,17 +2,20 @@
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use data_encoding::BASE64;
 use muster_actors::storage::{self, Storage};
 use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
 use muster_kit::client::Client;
-use muster_kit::poll_until;
 use muster_proto::accounts::LOCK;
 use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::machine::{ClusterTime, Timestamp};
+use muster_proto::maintenance::Mark;
+use muster_proto::sasl::Credentials;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::roster::ROSTER;
 use muster_proto::store::{Select, Store, Write as StoreWrite};
@@ -32,6 +35,13 @@ const MESSAGES: u64 = 5;
 /// The text of the error for an address in maintenance.
 const OUT_OF_SERVICE: &str = "being imported or restored";
 
+/// The password as ejabberd exports it. With plain passwords, the import would derive three keys for each account.
+static KEYS: LazyLock<String> = LazyLock::new(|| {
+    let keys = Credentials::derive(PASSWORD, [7; 32], 4_096).unwrap().sha1.unwrap();
+    let parts = [keys.stored_key, keys.server_key, keys.salt].map(|part| BASE64.encode(&part));
+    format!("scram:{},{}", parts.join(","), keys.iterations)
+});
+
 fn name(user: usize) -> String {
     format!("u{user:03}")
 }
@@ -49,6 +59,7 @@ fn user_xml(user: usize, nickname: &str, messages: u64) -> String {
         )
     };
 
+    let keys = &*KEYS;
     let mut archive = String::new();
     for number in 0..messages {
         let delay = format!("<delay xmlns='urn:xmpp:delay' stamp='2026-01-01T00:00:{number:02}Z'/>");
@@ -57,7 +68,7 @@ fn user_xml(user: usize, nickname: &str, messages: u64) -> String {
         write!(archive, "<result xmlns='urn:xmpp:mam:2' id='m{number}'>{forwarded}</result>").unwrap();
     }
     format!(
-        "<user name='{}' password='{PASSWORD}'>\
+        "<user name='{}' password='{keys}'>\
          <query xmlns='jabber:iq:roster'><item jid='{friend}' name='{nickname}' subscription='both'/></query>\
          <offline-messages>{}</offline-messages><archive xmlns='urn:xmpp:pie:0#mam'>{archive}</archive></user>",
         name(user),
@@ -141,8 +152,9 @@ impl Server {
         command.arg("--config").arg(&self.scene.config);
         let process = Process::start(command, &self.scene.file("import.log", "")).unwrap();
 
-        let state = || (self.imports(), self.import_log());
-        poll_until("all names are reserved", state, |(imports, _)| imports[0]["addresses"] == USERS);
+        muster_kit::eventually(|| {
+            self.read(Mark::select(&address(USERS - 1).parse().unwrap())).ok_or_else(|| self.import_log())
+        });
         assert!(self.read(CREDENTIALS.raw().get(address(0))).is_some());
         process
     }
@@ -196,6 +208,9 @@ impl Server {
     /// Checks that each account has all its data once, and that some users get it.
     fn assert_complete(&self, users: usize) {
         assert_eq!(self.imports(), json!([]));
+        let offer = Client::connect(self.xmpp).features(&format!("to='{DOMAIN}'"));
+        assert!(offer.contains("SCRAM-SHA-1") && !offer.contains("SCRAM-SHA-256"), "{offer}");
+
         self.with_store(async |store| {
             assert_eq!(ACCOUNTS.count(DOMAIN).read(store).await, Ok(users as u64));
             for account in (0..users).map(address) {
@@ -280,7 +295,7 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
         let end = EndOnDrop(has_ended);
         let chats = Vec::from_iter((0..PAIRS).map(|pair| scope.spawn(move || chat(b, pair, has_ended))));
 
-        // The command runs on the machine of the node that dies. A third of the last names still needs that node's confirmation.
+        // The command runs on the machine of the node that dies. The next owners of its slots must confirm the remaining names.
         let mut import = servers[2].begin_import();
         assert_eq!(b.imports()[0]["state"], "running");
         process_c.kill().unwrap();
@@ -296,7 +311,7 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
 #[test]
 #[ignore = "slow: make test-all"]
 fn nobody_sees_half_an_account_and_a_killed_import_continues() {
-    let server = Server::new(Scene::new(""));
+    let server = Server::new(Scene::new("serves = ['health', 'admin', 'dashboard']\n"));
     server.scene.edit("path = \"db\"", "path = \"db\"\narchive = { path = \"archive.db\" }");
     server.scene.edit("name = \"capulet.lit\"", "name = \"capulet.lit\"\nadmins = [\"nurse@capulet.lit\"]");
     let mut node = server.start_with_users();
@@ -317,13 +332,6 @@ fn nobody_sees_half_an_account_and_a_killed_import_continues() {
         let error = refusal(juliet, &address(0));
         assert!(error.contains("type='wait'") && error.contains(OUT_OF_SERVICE), "{error}");
         assert!(
-            server
-                .scene
-                .refuses(&["user", "add", &address(USERS - 2)], "another user\n")
-                .1
-                .contains(OUT_OF_SERVICE)
-        );
-        assert!(
             server.scene.refuses(&["user", "remove", &address(0), "--yes"], "").1.contains(OUT_OF_SERVICE)
         );
     };
@@ -341,15 +349,18 @@ fn nobody_sees_half_an_account_and_a_killed_import_continues() {
     server.release_name();
     let _node = server.start();
     assert_out_of_service(&mut server.enter("juliet@capulet.lit"));
+    let registration = server.scene.refuses(&["user", "add", &address(USERS - 1)], "another user\n");
+    assert!(registration.1.contains(OUT_OF_SERVICE), "{registration:?}");
 
     // A run that leaves accounts out does not return them to service.
+    let addresses = server.imports()[0]["addresses"].as_u64().unwrap();
     let report =
         server.import(&first_export(USERS), &["--only", &address(5), "--only", "nobody@montague.lit"]);
     assert!(
         report.contains("An interrupted import has left") && report.contains("no data of nobody@"),
         "{report}"
     );
-    assert_eq!(server.imports()[0]["addresses"], USERS - 1);
+    assert_eq!(server.imports()[0]["addresses"], addresses - 1);
     assert!(
         server.scene.says(&["cluster", "health"], "").contains("The import in montague.lit was interrupted")
     );
@@ -448,7 +459,7 @@ fn a_cancellation_erases_the_new_accounts_and_stops_a_paused_command() {
     import.signal(Signal::CONT).unwrap();
     assert_eq!(server.await_end(&mut import), Some(69), "{}", server.import_log());
     assert_eq!(server.imports(), json!([]));
-    assert_eq!(server.scene.says(&["user", "list", DOMAIN], "").trim(), "benvolio@montague.lit");
+    assert_eq!(server.read(ACCOUNTS.all_names(DOMAIN)), ["benvolio@montague.lit"]);
 
     // A new user of a name inherits nothing, and the other names can be imported again.
     wait_until(|| {

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use muster_actors::storage::{Batch, Retry};
 use muster_actors::{MAINTENANCE_REQUESTS, now};
 use muster_proto::store::{CLUSTER, StoreError, Write, table};
@@ -129,7 +130,8 @@ impl Target<'_> {
 
             let mut writes = self.job_writes(false);
             writes.push(HEARTBEAT.put(CLUSTER, &now().0));
-            if let Err(error) = self.send(writes).await {
+            // The pace of the command follows a node that has started.
+            if let Err(error) = try_join(self.send(writes), self.has_nodes()).await {
                 return error;
             }
         }

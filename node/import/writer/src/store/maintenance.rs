@@ -86,11 +86,13 @@ impl Target<'_> {
 
         for some in addresses.chunks(CONCURRENT_MAX) {
             // A load is several queries. One that began before the last write must end while it still finds the mark.
-            let marks = try_join_all(some.iter().map(|address| self.read(Mark::select(address)))).await?;
-            let request = |(address, mark): (&BareJid, Option<Mark>)| {
-                Some(MaintenanceRequest { address: address.clone(), id: mark?.id })
-            };
-            self.ask_nodes(some.iter().zip(marks).filter_map(request).collect()).await?;
+            if self.has_nodes().await? {
+                let marks = try_join_all(some.iter().map(|address| self.read(Mark::select(address)))).await?;
+                let request = |(address, mark): (&BareJid, Option<Mark>)| {
+                    Some(MaintenanceRequest { address: address.clone(), id: mark?.id })
+                };
+                self.ask_nodes(some.iter().zip(marks).filter_map(request).collect()).await?;
+            }
 
             let mut entries = Vec::new();
             for address in some {

@@ -202,7 +202,7 @@ impl<'a> Target<'a> {
 
     /// Joins groups of writes to batches, and stores these one after the other.
     async fn send_paced(&self, groups: impl Iterator<Item = Vec<Write>>) -> Result {
-        let has_nodes = self.has_nodes().await?;
+        let has_nodes = self.idle_epoch.get().is_none();
         let writes_max = if has_nodes { SHARED_BATCH_WRITES } else { EXCLUSIVE_BATCH_WRITES };
 
         let mut groups = groups.peekable();
