@@ -69,7 +69,9 @@ impl Server {
     /// Starts a member of a cluster as a process.
     fn start_member(scene: Scene, postgres: &Postgres) -> (Self, Process) {
         let [xmpp, components] = [(); 2].map(|()| free_address());
-        let listener = format!("[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\nrate_limited = false\n");
+        let listener = format!(
+            "[[listener]]\nkind = 'client'\naddress = '{xmpp}'\ntls = 'none'\nrate_limited = false\n"
+        );
         scene.edit("[storage]", &format!("{listener}[auth]\niterations = 4096\n[storage]"));
         scene.edit("path = \"db\"", &format!("kind = 'postgres'\nurl = '{}'", postgres.url()));
 
@@ -529,8 +531,13 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
     juliet.say(&format!("<message to='{HALL}' type='groupchat'><body>Welcome</body></message>"));
     juliet.until("<body>Welcome");
     assert!(archive(&mut juliet, &format!("to='{HALL}'")).contains("Welcome"));
-    let hats = |worn: Value| json!({ "hats": [{ "uri": "urn:host", "title": "Host", "hue": null }], "worn": worn });
-    server.write(FEATURES.set(HALL, "hats", &hats(json!({ JULIET: ["urn:host"], PARIS: ["urn:host"] })).to_string()));
+    let hats =
+        |worn: Value| json!({ "hats": [{ "uri": "urn:host", "title": "Host", "hue": null }], "worn": worn });
+    server.write(FEATURES.set(
+        HALL,
+        "hats",
+        &hats(json!({ JULIET: ["urn:host"], PARIS: ["urn:host"] })).to_string(),
+    ));
     server.back_up();
 
     server.run(&format!("room remove {HALL}"));
@@ -541,7 +548,8 @@ fn a_room_returns_without_the_rights_of_names_that_have_new_holders() {
 
     let expected = [format!("{JULIET} owner"), format!("{NURSE} member"), format!("{TYBALT} outcast")];
     assert_eq!(server.affiliated(HALL), expected);
-    let restored_hats: Value = serde_json::from_str(&server.read(FEATURES.get(HALL, "hats")).unwrap()).unwrap();
+    let restored_hats: Value =
+        serde_json::from_str(&server.read(FEATURES.get(HALL, "hats")).unwrap()).unwrap();
     assert_eq!(restored_hats, hats(json!({ JULIET: ["urn:host"] })));
     assert!(server.run("room list").contains(HALL));
     let [mut nurse, mut paris] = [NURSE, PARIS].map(|account| server.enter(account));
@@ -669,7 +677,8 @@ fn a_restore_in_a_cluster_outlasts_the_death_of_a_node() {
     let mut postgres = Postgres::temporary().unwrap();
     postgres.start_empty("fsync = off").unwrap();
     let scenes = super::membership::members(["node-a", "node-b", "node-c"]);
-    let [(a, _process_a), (b, _process_b), (_c, mut process_c)] = scenes.map(|it| Server::start_member(it, &postgres));
+    let [(a, _process_a), (b, _process_b), (_c, mut process_c)] =
+        scenes.map(|it| Server::start_member(it, &postgres));
     let contacts = [NURSE, TYBALT, PARIS, PETER];
     a.add(&[JULIET, NURSE, TYBALT, PARIS, PETER]);
     wait_until(|| !a.run("cluster health").contains("slots"));
