@@ -112,7 +112,7 @@ const FILES: &[(&str, &[u8])] = files!("../web/admin/":
     "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"
     "domains.js" "room-settings.js" "servers.js" "setting-pages.js" "support-bundle.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
-    "delivery-status.js" "limited-addresses.js" "logins.js" "trace.js" "top.js" "usage.js"
+    "delivery-status.js" "imports.js" "limited-addresses.js" "logins.js" "trace.js" "top.js" "usage.js"
     "groups.js" "sites.js" "history.js" "integrations.js"
 );
 

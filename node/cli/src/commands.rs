@@ -405,8 +405,10 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     "backup" ["/var/backups/muster.backup", "/var/backups --keep 7"];
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";
-    "restore" ["--verify muster.backup", "muster.backup"];
-    "import" ["/var/lib/prosody --dry-run"];
+    "restore" ["--verify muster.backup", "muster.backup", "muster.backup --only juliet@example.org --dry-run"];
+    "import" ["/var/lib/prosody --dry-run", "/var/lib/prosody --only example.net", "--cancel example.net"];
+    /// List the imports and restores that are running or were interrupted
+    "import list" [""] call: "GET /imports", list: "imports", columns: "domain kind state percent addresses since fix";
     "export" ["accounts", "accounts.xml --ejabberd"];
 
     /// The state of the cluster, further machines, its credentials, and recovery

@@ -9,6 +9,7 @@ mod creation;
 pub mod device_passwords;
 pub mod familiar_addresses;
 pub mod files;
+mod former;
 mod lock;
 pub mod mirror;
 mod provider;
@@ -17,6 +18,7 @@ pub mod records;
 pub mod references;
 pub mod registration;
 mod removal;
+pub mod restored_contacts;
 mod retirement;
 mod rights;
 pub mod single_sign_on;
@@ -30,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::access::{REVOCATIONS, Revocation};
 pub use self::creation::{create_invited, invitation, register};
+pub use self::former::FormerAccount;
 pub(crate) use self::lock::Lock;
 pub use self::lock::{LOCK, with_lock};
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
@@ -222,6 +225,9 @@ pub enum AccountError {
     /// The account is under a legal hold.
     #[error("{}", crate::archive::HELD)]
     Held,
+    /// An import or a restore writes the data of the address: see [`crate::maintenance`].
+    #[error("The data of this address is being imported or restored. Please try again later.")]
+    InMaintenance,
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -262,7 +268,7 @@ impl From<AccountError> for StanzaError {
             | AccountError::HasRole
             | AccountError::ReadOnly
             | AccountError::DisabledBySource => Condition::NotAllowed,
-            AccountError::NotPurged => Condition::ResourceConstraint,
+            AccountError::NotPurged | AccountError::InMaintenance => Condition::ResourceConstraint,
             // These errors can follow a write of the operation.
             AccountError::Busy | AccountError::Unconfirmed | AccountError::Site(_) => {
                 unknown_outcome().condition
@@ -366,6 +372,7 @@ pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<Opti
     suspension::resume(host, domain).await?;
     groups::resume(host, domain).await?;
     let removal = removal::resume(host, domain).await?;
+    restored_contacts::resume(host, domain).await?;
     let deletion = files::delete_due(host, domain).await?;
     Ok(removal.or(deletion))
 }

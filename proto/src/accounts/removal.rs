@@ -15,6 +15,7 @@ use super::{Operation, Unfinished, records, rights};
 use crate::groups;
 use crate::hooks::FEATURES;
 use crate::machine::{Order, Timestamp};
+use crate::maintenance;
 use crate::options::HostKind;
 use crate::pubsub::{PUBSUB_MEMBERSHIPS, PUBSUB_USAGE};
 use crate::room::{MEMBERSHIPS, PERSISTENT_ROOMS};
@@ -45,7 +46,8 @@ fn record_write(address: &BareJid) -> Write {
     REMOVALS.table.name_set().set(address.domain().as_str(), address.as_str(), &())
 }
 
-fn tombstone(address: &BareJid) -> String {
+/// The owner of the records of a removed account. It does not show the address.
+pub(super) fn tombstone(address: &BareJid) -> String {
     URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(address.as_str().as_bytes()))
 }
 
@@ -88,8 +90,10 @@ pub(super) async fn record_and_close(
     if host.options().is_held(address) {
         return Err(AccountError::Held);
     }
-    // The record comes first, because a batch is atomic only within one slot.
-    host.write(vec![record_write(address)]).await?;
+    maintenance::check(host, address).await?;
+    let former = super::former::record(host, address, found).await?;
+    // The records come first, because a batch is atomic only within one slot.
+    host.write(vec![record_write(address), former]).await?;
     let mut writes = records::closing_writes(address);
     writes.extend(mirror::change_notice(address, found.external.as_ref()));
     writes.extend(crate::events::account_change(host, address, Change::Remove));
@@ -176,6 +180,7 @@ pub(super) async fn resume(
 
 /// Removes the data that a node does not need to complete the removal later.
 async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
+    maintenance::check(host, address).await?;
     let needed = [ROSTER.name, REQUESTS.name, FEATURES.name];
     if host.exists(address).await?.is_some() {
         return Ok(());
@@ -188,7 +193,10 @@ async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid
 }
 
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
+///
+/// Each creation begins with this call, so it fails too while the name is in maintenance.
 pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
+    maintenance::check(host, address).await?;
     if !is_recorded(host, address).await? {
         return Ok(());
     }

@@ -139,6 +139,8 @@ pub enum Order {
     CheckSessions,
     /// The account was disabled or enabled: read its state, and confirm this change.
     CheckState(StateChange),
+    /// An account has returned from a backup: add it to the roster again.
+    RestoreContact(Box<crate::accounts::restored_contacts::RestoredContact>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

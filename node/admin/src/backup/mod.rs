@@ -9,6 +9,7 @@ mod format;
 pub mod history;
 mod restore;
 mod secret;
+pub mod selective;
 pub mod status;
 mod target;
 #[cfg(test)]
@@ -59,6 +60,9 @@ pub enum BackupError {
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The store or the cluster has failed during a restore beside running nodes.
+    #[error(transparent)]
+    Target(#[from] muster_import_writer::ImportError),
 }
 
 fn refused(reason: impl ToString) -> BackupError {

@@ -14,7 +14,7 @@ use muster_proto::upload::{FileLocation, IMPORTED_DAY};
 
 use super::accounts::{EXISTS_HERE, REMOVED_HERE};
 use super::report::{Kind, Outcome};
-use super::{Import, ImportError, Result, target};
+use super::{Import, ImportError, Result, store};
 
 /// The number of ids for the entries of imported files. They lie after [`IMPORTED_DAY`], and below 2^53.
 const IDS: u64 = 1 << 48;
@@ -43,7 +43,7 @@ impl Import<'_> {
             }
             // The messages of other users still have the link.
             Some(account) => account.domain().as_str().to_owned(),
-            None => self.domain_of(source).unwrap_or_else(|| target::OWNER.to_owned()),
+            None => self.domain_of(source).unwrap_or_else(|| store::OWNER.to_owned()),
         };
         self.warn_about_links(source);
         let path = location.path();
@@ -56,6 +56,11 @@ impl Import<'_> {
             Ok(file) => file,
             Err(error) => return leave_out(&format!("It cannot be read: {error}.")),
         };
+        if let Some(account) = BareJid::stored(&owner).ok().filter(|it| it.node().is_some())
+            && !self.take_out_of_service(&account).await?
+        {
+            return leave_out("Its account was removed on Muster.");
+        }
         if self.target.begin().await? {
             self.copy(location, file).await.map_err(ImportError::File)?;
         }
@@ -69,12 +74,12 @@ impl Import<'_> {
         match self.owner(account).and_then(|owner| owner.refusal) {
             Some(REMOVED_HERE) => Ok(true),
             Some(EXISTS_HERE) => Ok(false),
-            _ => Ok(!target::patiently(async || mirror::is_unused(&self.target.host, account).await).await?),
+            _ => Ok(!store::patiently(async || mirror::is_unused(&self.target.host, account).await).await?),
         }
     }
 
     /// The domain whose erasure deletes a file without a local uploader. The names in the source or its only domain show it.
-    fn domain_of(&self, source: &Upload) -> Option<String> {
+    pub(super) fn domain_of(&self, source: &Upload) -> Option<String> {
         let find = |host: &str| self.options().domains.find(host).map(|(domain, _)| domain.name.clone());
         let (uploader, host) =
             (source.uploader.as_ref().map(|it| it.domain.as_str()), source.host.as_deref());

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::{REMOVED_HERE, Successor};
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
-use super::target::patiently;
+use super::store::patiently;
 use super::{Import, ImportError, Result};
 
 /// The beginning of the field of a group in the ledger of its domain.
@@ -34,7 +34,7 @@ impl From<GroupError> for ImportError {
     fn from(error: GroupError) -> Self {
         match error {
             GroupError::Store(error) => error.into(),
-            other => Self::Busy(other.to_string()),
+            other => Self::Refused(other.to_string()),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Import<'_> {
         }
         // The members must exist, and the ledger must claim the group before it exists.
         self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &old)]);
-        self.target.settle().await?;
+        self.target.flush().await?;
         if let Some(settings) = new.settings.as_ref().filter(|_| new.settings != old.settings) {
             groups::put(host, &id, settings).await?;
         }

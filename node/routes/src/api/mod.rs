@@ -23,6 +23,7 @@ mod error;
 pub mod groups;
 mod history;
 mod idempotency;
+mod imports;
 mod invitations;
 mod limited_addresses;
 mod link;
@@ -278,6 +279,8 @@ static OPERATIONS: &[Operation] = operations! {
     post "/domains/{name}/{action}" DOMAINS => domains::act;
     /// The usage of each domain in a month, for invoices: active accounts, messages, and bytes of archives and files.
     get "/usage" by_handler(Scope::Read).or(Scope::Domains) => usage::list;
+    /// The imports and restores that are running or were interrupted, one for each domain.
+    get "/imports" by_handler(Scope::Read).or(Scope::Domains).or(Scope::Support) => imports::list;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.

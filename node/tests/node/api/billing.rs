@@ -85,7 +85,7 @@ fn a_billing_token_takes_no_name_that_is_in_use() {
 fn a_tenant_does_not_get_the_scope_of_billing() {
     let api = Api::with_tenant("");
     api.does("PATCH", "/domains/{name}", &format!("/domains/{DOMAIN}"), json!({ "admins": [USER] }));
-    let new = json!({ "name": "own", "scopes": ["domains"], "domain": DOMAIN });
+    let new = json!({ "name": "own", "scopes": ["domains", "read"], "domain": DOMAIN });
     let token = api.does("POST", "/tokens", "/tokens", new);
     let program = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
 

@@ -115,7 +115,10 @@ fn only_the_webhook_gets_a_link_and_the_link_ends_with_the_role() {
 
     // Five links were sent or tried so far.
     assert_eq!(send_link(&api, &api.operator(), USER).0, 503);
-    assert_eq!(send_link(&api, &api.operator(), USER).0, 429);
+    // `Api::send` would wait for the end of the limit.
+    let url = format!("http://{}/api/v1/accounts/{USER}/password-link/send", api.address);
+    let refused = api.agent.post(&url).header("authorization", &api.token).send_empty().unwrap();
+    assert_eq!(refused.status(), 429);
 }
 
 #[test]

@@ -118,6 +118,7 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
     ("GET /delivery-status/{jid}/{contact}", "user2@capulet.lit", "capulet appointed accounts"),
+    ("GET /imports", "", ALL_READERS),
     ("GET /directories", "", ALL_READERS),
     ("GET /directories/{domain}", "", READERS),
     ("POST /directories/{domain}/sync {}", "", "capulet appointed accounts"),
