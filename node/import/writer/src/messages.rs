@@ -101,7 +101,7 @@ impl Archives {
             }
             Ok(())
         };
-        try_join_all(changed.into_iter().map(&write)).await?;
+        try_join_all(changed.into_iter().map(write)).await?;
         Ok(())
     }
 
