@@ -152,6 +152,11 @@ long-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Pr
 	tests/interop/run /dev/null none
 	$(MIGRATION)
 
+.PHONY: long-import-load
+long-import-load: $(if $(MUSTER),,build) needs-postgres ## Import ACCOUNTS=10000 into three nodes while users chat and a node is killed; shows the rate, the memory and the p95
+	$(call need,command -v python3,python3)
+	python3 -B tests/system/import_load.py $(or $(MUSTER),$(RELEASE)) $(or $(ACCOUNTS),10000)
+
 .PHONY: long-browser
 long-browser: $(if $(MUSTER),,quick) ## The dashboard, the web chat, single sign-on and the tutorial in Chromium, while nodes are killed
 	tests/interop/browser $(or $(MUSTER),$(QUICK))

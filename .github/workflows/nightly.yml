@@ -65,6 +65,7 @@ jobs:
           - gajim-directory
           - impaired STORE=postgres
           - import
+          - import-load
           - large-room
           - limits
           - model

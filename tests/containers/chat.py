@@ -175,5 +175,6 @@ async def main():
     report(done=True)
 
 
-asyncio.run(main())
-sys.exit(bool(faults))
+if __name__ == '__main__':
+    asyncio.run(main())
+    sys.exit(bool(faults))
