@@ -59,6 +59,7 @@ const PAGES: &[Page] = pages![
     Operate "directory" "LDAP and Active Directory" "docs/directory.md",
     Operate "single-sign-on" "Single sign-on and device passwords" "docs/single-sign-on.md",
     Operate "account-services" "Your own login service" "docs/account-services.md",
+    Operate "provider" "A provider's first month" "docs/provider.md",
     Operate "domains" "Hosted domains" "docs/domains.md",
     Operate "usage" "Usage for invoices" "docs/usage.md",
     Operate "rooms" "Rooms" "docs/rooms.md",

@@ -39,6 +39,7 @@ use muster_kit::client::Client;
 use muster_kit::{eventually, free_address, free_port};
 use serde_json::{Value, json};
 
+pub(crate) use self::tenants::next_event;
 use crate::{http_client, make_private, start_node};
 
 struct Api {

@@ -361,7 +361,7 @@ fn a_suspension_ends_the_groups_traces_and_sources_of_a_domain() {
 }
 
 /// Accepts one event, and returns its body.
-pub(super) fn next_event(webhook: &TcpListener) -> String {
+pub(crate) fn next_event(webhook: &TcpListener) -> String {
     let (mut socket, _) = eventually(|| webhook.accept().map_err(|error| error.to_string()));
     let (mut reader, mut body) = (BufReader::new(&socket), String::new());
     let head = reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());

@@ -3,6 +3,8 @@
 //! Each machine is a directory. The test replaces only paths, addresses, `sudo`, `apt` and systemd.
 //! It skips `muster doctor`, which needs DNS. `tests/package` follows the installation with the real package.
 
+mod provider;
+
 use std::fs;
 
 use muster_config::Kind;
@@ -116,27 +118,43 @@ impl Machine {
         muster_kit::eventually(|| agent.get(&url).call().map_err(|_| fs::read_to_string(&log).unwrap()));
     }
 
-    fn accepts(&self, user: &str, domain: &str, password: &str) -> bool {
+    fn connect(&self, domain: &str) -> Client {
         // The second listener of `muster init` has direct TLS.
         let mut client = Client::connect(self.scene.config().listeners(Kind::Client).nth(1).unwrap().address);
         let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();
         connector.set_verify(SslVerifyMode::NONE);
         client.secure(&connector.build(), domain);
+        client
+    }
+
+    fn login_answer(&self, user: &str, domain: &str, password: &str) -> String {
+        let mut client = self.connect(domain);
         client.features(&format!("to='{domain}'"));
-        client.sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), "").contains("<success")
+        client.sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), "")
+    }
+
+    fn accepts(&self, user: &str, domain: &str, password: &str) -> bool {
+        self.login_answer(user, domain, password).contains("<success")
     }
 }
 
-fn install() -> Machine {
+/// Starts a server with these further options of `muster init`.
+fn first_machine(options: &str) -> Machine {
     let ports = init::PORTS.map(|name| format!("--{name}-port={}", free_port())).join(" ");
-    let mut first =
-        Machine::new(format!("--dir=. --listen=127.0.0.1 --certificate=tls.crt --key=tls.key {ports}"));
+    let mut first = Machine::new(format!(
+        "--dir=. --listen=127.0.0.1 --certificate=tls.crt --key=tls.key {ports} {options}"
+    ));
     let signed = rcgen::generate_simple_self_signed([DOMAIN.to_owned(), format!("*.{DOMAIN}")]).unwrap();
     first.write("tls.crt", &signed.cert.pem());
     first.write("tls.key", &signed.signing_key.serialize_pem());
+    first.follow("install#2. Write the configuration");
+    first.follow("install#3. Start the server");
+    first
+}
+
+fn install() -> Machine {
+    let mut first = first_machine("");
     for section in [
-        "install#2. Write the configuration",
-        "install#3. Start the server",
         "accounts#Add a user",
         "accounts#Removal",
         "accounts#Add a user",
@@ -164,15 +182,21 @@ fn move_to_postgres(first: &mut Machine, postgres: &Postgres) {
     first.run(restore);
 }
 
-fn add_machine(first: &mut Machine, name: &str) -> Machine {
-    let (steps, config) = (blocks("cluster#3. Add the other machines", "sh"), first.scene.config());
+/// An empty machine that can join the cluster of `first`.
+fn new_machine(first: &Machine, name: &str) -> Machine {
+    let config = first.scene.config();
     let mut options =
         vec![format!("--dir=. --name={name} --set=upload.directory={}", text(&config.upload.directory))];
     options.extend(
         (0..config.listeners.len())
             .map(|at| format!("--set=listener.{at}.address=127.0.0.1:{}", free_port())),
     );
-    let mut machine = Machine::new(options.join(" "));
+    Machine::new(options.join(" "))
+}
+
+fn add_machine(first: &mut Machine, name: &str) -> Machine {
+    let steps = blocks("cluster#3. Add the other machines", "sh");
+    let mut machine = new_machine(first, name);
     machine.run(&steps[1].replace("TOKEN", first.run(steps[0]).trim()));
     machine
 }
