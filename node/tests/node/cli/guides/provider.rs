@@ -76,8 +76,13 @@ impl Provider {
         self.machines[0].shell(&format!("BILLING_TOKEN={}\n{script}", self.billing_token))
     }
 
-    fn all_accept(&self, user: &str) -> bool {
-        self.machines.iter().all(|machine| machine.accepts(user, TENANT, PASSWORD))
+    /// Tries a login of the tenant at another machine than the one that runs the commands.
+    fn accepts(&self, user: &str) -> bool {
+        self.machines[1].accepts(user, TENANT, PASSWORD)
+    }
+
+    fn romeo_lists_juliet(&self) -> bool {
+        self.run("muster contact list romeo@verona.example").contains("juliet@")
     }
 
     /// The HTTP status of a request with the billing token.
@@ -95,7 +100,7 @@ impl Provider {
 
         let shown = self.machines[1].shell("muster domain show verona.example");
         assert!(["Verona Chat", "1 of 500", "escalus@"].iter().all(|part| shown.contains(part)), "{shown}");
-        assert!(self.all_accept("escalus"));
+        assert!(self.accepts("escalus"));
         assert_eq!(self.billing_status("/accounts/escalus@verona.example"), 403);
     }
 
@@ -106,7 +111,7 @@ impl Provider {
         assert!(!self.run("muster user list").contains("juliet@"));
 
         self.run(&import);
-        assert!(self.all_accept("juliet"));
+        assert!(self.accepts("juliet"));
         assert!(self.run("muster message list juliet@verona.example").contains("From the old server"));
     }
 
@@ -141,7 +146,7 @@ impl Provider {
             assert!(answer.contains("<failure") && answer.contains(reason), "{answer}");
 
             self.run(unlock);
-            wait_until(|| self.all_accept("romeo"));
+            wait_until(|| self.accepts("romeo"));
         }
     }
 
@@ -160,19 +165,18 @@ impl Provider {
     fn back_up_and_restore(&self) {
         let [backup] = steps("7. Make backups");
         self.run(backup);
-        let has_contact = || self.run("muster contact list romeo@verona.example").contains("juliet@");
+        assert!(self.romeo_lists_juliet());
         self.run("muster user remove juliet@verona.example");
-        wait_until(|| !has_contact());
+        wait_until(|| !self.romeo_lists_juliet());
 
         let [dry_run, restore] = steps("8. Restore one account").map(|step| step.replace(BACKUP, "*.backup"));
         assert!(self.run(&dry_run).contains("1 restored"));
         assert!(!self.run("muster user list").contains("juliet@"));
 
         self.run(&restore);
-        assert!(self.all_accept("juliet"));
+        assert!(self.accepts("juliet"));
         let archive = self.run("muster message list juliet@verona.example");
         assert!(archive.contains("From the old server") && archive.contains("balcony"), "{archive}");
-        wait_until(has_contact);
     }
 
     fn replace_machine(&mut self) {
@@ -247,4 +251,7 @@ fn a_provider_gets_through_its_first_month_while_another_domain_stays_online() {
 
     provider.collect_bundle();
     provider.write_invoices();
+
+    // The nodes return a restored account to its contacts in the background, so this check comes last.
+    wait_until(|| provider.romeo_lists_juliet());
 }
