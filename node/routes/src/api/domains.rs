@@ -316,8 +316,15 @@ pub(super) async fn act(
     shared: Data<Shared>,
     path: Path<(String, String)>,
     suspension: Query<Suspension>,
+    body: Option<Json<Suspension>>,
 ) -> ApiResult {
     billing::authorize_state(&caller, &shared, &normal_name(&path.0)?)?;
+    if body.is_some_and(|body| body.reason.is_some()) {
+        return Err(ApiError::bad_request(
+            "give the reason in the query, as ?reason=TEXT, and not in the body",
+        ));
+    }
+
     let state = match path.1.as_str() {
         "suspend" => DomainState::Suspended,
         "resume" => DomainState::Active,

@@ -79,6 +79,8 @@ pub(super) trait Argument {
 
 impl Argument for HttpRequest {}
 impl<T> Argument for Data<T> {}
+/// A body that a handler reads only to refuse it.
+impl<T> Argument for Option<Json<T>> {}
 impl<T: Clone> Argument for ReqData<T> {}
 // The path of the operation names these parameters.
 impl<T> Argument for Path<T> {}

@@ -75,6 +75,7 @@ fn a_reason_is_one_short_line_and_needs_a_suspension() {
     }
     refuses(json!({ "enabled": true, "reason": REASON }), "can only be given");
     api.is_refused("POST /domains/capulet.lit/resume?reason=paid", 400, "can only be given");
+    api.is_refused(r#"POST /domains/capulet.lit/suspend {"reason":"unpaid"}"#, 400, "in the query");
 
     let longest = "é".repeat(200);
     change(&api, json!({ "enabled": false, "reason": longest }));
