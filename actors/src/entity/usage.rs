@@ -4,7 +4,7 @@
 
 use muster_proto::classify::{Content, classify};
 use muster_proto::machine::{Input, SessionId};
-use muster_proto::stanza::Kind;
+use muster_proto::stanza::{Facts, Kind, Stanza};
 
 use super::{EntityActor, EntityKind};
 use crate::delivery::completion::DeliveryContext;
@@ -26,9 +26,9 @@ impl<M: EntityKind> EntityActor<M> {
         let ClientInput::Event { sid, number, .. } = ClientInput::of(input) else { return None };
         let stanza = input::stanza(input)?;
 
-        let is_text = matches!(stanza.kind, Kind::Message(_)) && classify(stanza).content == Content::Text;
+        let is_counted = matches!(stanza.kind, Kind::Message(_)) && has_content(stanza);
         let is_known = || number.is_some_and(|number| self.has_accepted(sid, number));
-        (is_text && !is_known()).then_some(NewMessage { sid, number })
+        (is_counted && !is_known()).then_some(NewMessage { sid, number })
     }
 
     /// Counts the message after its step, unless the machine has ignored it. The client then sends it again.
@@ -37,4 +37,32 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.diagnostics.usage.count_message(&self.address);
         }
     }
+}
+
+/// Whether a message has a body, an encrypted payload or a file. No further element can change that answer.
+fn has_content(message: &Stanza) -> bool {
+    let facts = message.facts;
+    if facts.contains(Facts::VISIBLE) {
+        return true;
+    }
+    if facts.contains(Facts::KEY_TRANSPORT) && has_payload_beside_key(message) {
+        return true;
+    }
+
+    let is_encrypted = facts.contains(Facts::ENCRYPTED) && !facts.contains(Facts::KEY_TRANSPORT);
+    (facts.contains(Facts::BODY) || is_encrypted) && !is_only_signal(message)
+}
+
+/// Some clients add an empty body or an encryption marker (XEP-0380) to these signals. With a text, a message has another class.
+fn is_only_signal(message: &Stanza) -> bool {
+    message.facts.intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER | Facts::KEY_TRANSPORT)
+        && matches!(classify(message).content, Content::Typing | Content::Receipt | Content::KeyTransport)
+}
+
+/// Whether an OMEMO element without a payload accompanies the payload of XEP-0384, XEP-0373 or XEP-0027.
+fn has_payload_beside_key(message: &Stanza) -> bool {
+    let count = |name| message.tags(name).count();
+    // A private message in a room has one `<x/>` that is no payload.
+    let of_room = usize::from(message.facts.contains(Facts::MUC_USER));
+    count("payload") > 0 || count("openpgp") > 0 || count("x") > of_room
 }

@@ -95,6 +95,46 @@ fn messages_and_active_accounts_count_once_through_restarts_and_removals() {
 }
 
 #[test]
+fn no_added_element_hides_a_message_from_the_count() {
+    const KEY: &str = "<encrypted xmlns='urn:xmpp:omemo:2'><header sid='1'/></encrypted>";
+    let contents = [
+        "<body>a</body>",
+        "<x xmlns='jabber:x:oob'><url>https://capulet.lit/a</url></x>",
+        "<encrypted xmlns='urn:xmpp:omemo:2'><header sid='1'/><payload>YQ==</payload></encrypted>",
+        "<openpgp xmlns='urn:xmpp:openpgp:0'>YQ==</openpgp>",
+        "<x xmlns='jabber:x:encrypted'>YQ==</x>",
+    ];
+    let additions = [
+        "<propose xmlns='urn:xmpp:jingle-message:0' id='a'/>",
+        "<finish xmlns='urn:xmpp:jingle-message:0' id='a'/>",
+        "<retract xmlns='urn:xmpp:message-retract:1' id='a'/>",
+        "<x xmlns='jabber:x:conference' jid='hall@conference.capulet.lit'/>",
+        "<result xmlns='urn:xmpp:mam:2' id='a'/>",
+        "<sent xmlns='urn:xmpp:carbons:2'/>",
+        "<body/><received xmlns='urn:xmpp:receipts' id='a'/>",
+        KEY,
+    ];
+    let mut api = Api::for_usage("");
+    api.add(JULIET);
+    let mut juliet = api.bind(JULIET, "balcony");
+    let mut send = |kind: &str, children: &str| {
+        send_all(&mut juliet, &format!("<message to='{JULIET}' type='{kind}'>{children}</message>"));
+    };
+
+    for addition in additions {
+        send("chat", addition);
+        for content in contents {
+            send("chat", &format!("{content}{addition}"));
+        }
+    }
+    send("error", contents[0]);
+
+    drop(juliet);
+    api.restart();
+    assert_eq!(api.usage_counts("capulet.lit"), json!([[1, contents.len() * additions.len() + 1]]));
+}
+
+#[test]
 #[ignore = "slow: make test-all"]
 fn the_usage_outlives_a_tenant_and_the_next_holder_of_its_name_cannot_see_it() {
     let mut api = Api::for_usage("");
