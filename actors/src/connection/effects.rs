@@ -121,7 +121,7 @@ impl Socket {
             CloseReason::Failed(StreamError { condition: StreamCondition::PolicyViolation, .. })
                 if jid.is_some() =>
             {
-                tracing::info!(peer = %self.peer(), jid, why, %stream, "a client or server has exceeded a limit or broken a rule; its stream was closed");
+                tracing::info!(peer = %self.peer(), jid, why, %stream, "a stream was closed because of a limit, a rule or a suspension");
             }
             _ => {
                 tracing::debug!(socket = self.id.number, %stream, peer = %self.peer(), jid, why, "stream ended")
