@@ -52,7 +52,7 @@ pub struct DeliveryStatusPage {
     /// The oldest message comes first. A page can be empty although another one follows.
     messages: Vec<MessageStatus>,
     /// What was not examined, and present facts that can explain a missing message, such as a block. The texts are for people.
-    notes: Vec<String>,
+    pub notes: Vec<String>,
     /// The value of `after` for the next page.
     next: Option<String>,
     /// The nodes that have not answered. Messages that wait in their memory are missing.

@@ -16,7 +16,7 @@ use utoipa::IntoParams;
 
 use super::caller::Caller;
 use super::error::ApiError;
-use super::{PATH, system};
+use super::{PATH, rules, system};
 use crate::forwarding::{self, is_forwarded};
 use crate::state::Shared;
 use muster_admin::delivery_status::{
@@ -116,7 +116,12 @@ pub(super) async fn show(
 
     let reader = SideReader { request: &request, caller: &caller, system: &system, after: bounds.after };
     let parties = try_join(reader.party(&first, &second), reader.party(&second, &first)).await?;
-    Ok(Either::Left(Json(delivery_status::page(&<[Party; 2]>::from(parties), bounds))))
+    let mut page = delivery_status::page(&<[Party; 2]>::from(parties), bounds);
+
+    for (from, to) in [(&first, &second), (&second, &first)] {
+        page.notes.extend(rules::note_if_stopped(&system, &caller, from, to).await?);
+    }
+    Ok(Either::Left(Json(page)))
 }
 
 fn bare_address(text: &str) -> Result<BareJid, ApiError> {

@@ -4,7 +4,7 @@ use actix_web::web::{Data, Json, Query, ReqData};
 use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_proto::accounts::references::is_local;
-use muster_proto::authorization::Target;
+use muster_proto::authorization::{Scope, Target};
 use muster_proto::domains::DomainState;
 use muster_proto::options::HostKind;
 use muster_proto::revisions::Revision;
@@ -299,13 +299,6 @@ pub(super) async fn explain(
         given => given,
     };
     let decision = traffic.decide(&system.options());
-    let may_read = |it: &&Match| {
-        caller.may(if it.list.owner == ALL_DOMAINS {
-            Target::Cluster
-        } else {
-            Target::Domain(&it.list.owner)
-        })
-    };
     let describe = |it: &Match| {
         let (list, rule) = (it.list.owner.clone(), it.rule());
         convert(&rule.action).map(|action| RuleMatch {
@@ -315,11 +308,51 @@ pub(super) async fn explain(
             decides: rule.decides(),
         })
     };
-    let matches = decision.matches.iter().filter(may_read).map(describe).collect::<Result<_, _>>()?;
+    let readable = decision.matches.iter().filter(|it| may_read(&caller, &it.list));
+    let matches = readable.map(describe).collect::<Result<_, _>>()?;
     let asking = decision.matches.iter().map(Match::rule).find(|rule| rule.asks().is_some());
     let action =
         asking.or(decision.stopped_by()).map_or(Ok(RuleAction::Pass), |rule| convert(&rule.action))?;
     Ok(Json(RuleExplanation { action, matches }))
+}
+
+/// Whether the caller may read the rules of a list, whichever operation it has requested.
+fn may_read(caller: &Caller, list: &RuleList) -> bool {
+    let target = if list.owner == ALL_DOMAINS { Target::Cluster } else { Target::Domain(&list.owner) };
+    caller.has_scope_on(Scope::Read, target)
+}
+
+/// A note for the delivery status, if the rules now stop a message without a text. Like [`explain`], it names only a readable rule.
+pub(super) async fn note_if_stopped(
+    system: &System,
+    caller: &Caller,
+    from: &BareJid,
+    to: &BareJid,
+) -> Result<Option<String>, StoreError> {
+    let options = system.options();
+    let [from_host, to_host] = [from, to].map(|address| options.host(address.domain().as_str()));
+    // The rules decide on the author of a room's message, and not on the room.
+    if from_host == Some(HostKind::Rooms) {
+        return Ok(None);
+    }
+
+    let kind = if to_host == Some(HostKind::Rooms) { MessageType::Groupchat } else { MessageType::Chat };
+    let message =
+        Stanza::message(kind).with(&el("body", ns::CLIENT)).with_from(from.clone()).with_to(to.clone());
+    let Some(mut traffic) = Traffic::of(&message, &options) else { return Ok(None) };
+    if [from_host, to_host].into_iter().flatten().all(|host| host == HostKind::Users) {
+        traffic.is_contact = Some(are_contacts(system, from, to).await?);
+    }
+    let decision = traffic.decide(&options);
+    let Some(stopping) = decision.matches.last().filter(|it| it.rule().stops()) else { return Ok(None) };
+
+    let name = &stopping.rule().name;
+    let subject = match stopping.list.owner.as_str() {
+        _ if !may_read(caller, &stopping.list) => "A delivery rule".to_owned(),
+        ALL_DOMAINS => format!("The delivery rule {name:?} of the cluster"),
+        domain => format!("The delivery rule {name:?} of {domain}"),
+    };
+    Ok(Some(format!("{subject} now stops messages from {from} to {to}. The list can lack such messages.")))
 }
 
 /// Reads a stanza, which may omit its namespace.

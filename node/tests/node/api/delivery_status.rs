@@ -69,6 +69,18 @@ impl Api {
         })
     }
 
+    /// The headers of a new token for one domain.
+    pub(super) fn tenant_token(
+        &self,
+        name: &str,
+        scopes: &[&str],
+        domain: &str,
+    ) -> Vec<(&'static str, String)> {
+        let token = json!({ "name": name, "scopes": scopes, "domain": domain });
+        let token = self.does("POST", "/tokens", "/tokens", token);
+        vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))]
+    }
+
     fn block(&self, account: &str, contact: &str) {
         let path = format!("/accounts/{account}/blocks/{contact}");
         self.does("PUT", "/accounts/{jid}/blocks/{contact}", &path, Value::Null);
@@ -156,9 +168,7 @@ fn a_tenant_sees_only_its_own_side() {
     let page = api.expect_status(JULIET, ROMEO, &["juliet a waiting offline juliet romeo", refused]);
     assert!(has_note(&page, &format!("{ROMEO} blocks {JULIET}")), "{page}");
 
-    let token = json!({ "name": "tenant", "scopes": ["support"], "domain": "capulet.lit" });
-    let token = api.does("POST", "/tokens", "/tokens", token);
-    let headers = vec![("authorization", format!("Bearer {}", token["secret"].as_str().unwrap()))];
+    let headers = api.tenant_token("tenant", &["support"], "capulet.lit");
     let as_tenant =
         |first: &str, second: &str| api.send(&headers, &format!("GET /delivery-status/{first}/{second}"));
     let before = as_tenant(JULIET, ROMEO).1;
@@ -170,6 +180,36 @@ fn a_tenant_sees_only_its_own_side() {
     let page = api.expect_status(ROMEO, JULIET, &["juliet a sent juliet", refused]);
     assert!(has_note(&page, &format!("{ROMEO} does not exist")), "{page}");
     assert_eq!(as_tenant(JULIET, ROMEO).1, before);
+}
+
+#[test]
+fn a_note_says_that_a_rule_stops_messages_and_names_only_a_readable_rule() {
+    let api = node("");
+    api.add_users();
+    let mut juliet = api.bind(JULIET, "balcony");
+    let reader = api.tenant_token("reader", &["support", "read"], "capulet.lit");
+    let helpdesk = api.tenant_token("helpdesk", &["support"], "capulet.lit");
+    let stops = format!("now stops messages from {JULIET} to {ROMEO}");
+
+    for (path, action, is_readable) in [
+        ("/rules", "refuse", false),
+        ("/rules?domain=montague.lit", "drop", false),
+        ("/rules?domain=capulet.lit", "drop", true),
+    ] {
+        let rule = json!({ "name": "feud", "from": [JULIET], "contact": false, "action": action });
+        api.does("PUT", "/rules", path, json!({ "rules": [rule] }));
+        send(&mut juliet, &message(ROMEO, "a"));
+
+        let page = api.expect_status(ROMEO, JULIET, &[]);
+        assert!(has_note(&page, &stops) && has_note(&page, "feud"), "{page}");
+        assert!(!has_note(&page, &format!("from {ROMEO}")), "{page}");
+        for (headers, sees_name) in [(&reader, is_readable), (&helpdesk, false)] {
+            let page = api.send(headers, &format!("GET /delivery-status/{JULIET}/{ROMEO}")).1;
+            assert!(has_note(&page, &stops) && has_note(&page, "feud") == sees_name, "{path}: {page}");
+        }
+        api.does("PUT", "/rules", path, json!({ "rules": [] }));
+    }
+    assert!(!has_note(&api.delivery_status(JULIET, ROMEO), "rule"));
 }
 
 #[test]
