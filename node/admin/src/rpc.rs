@@ -77,7 +77,8 @@ macro_rules! requests {
 requests! {
     "events": Events -> Vec<member_events::Event> = |node| Ok(node.admin.events.all());
     "traffic": Traffic -> traffic::NodeTraffic = |node| Ok(node.admin.traffic.last_hour());
-    "top" READ: Top(minutes: usize) -> super::top::NodeTop = |node| Ok(node.admin.top.read(&node.system, minutes));
+    "top" READ: Top(minutes: usize, since: muster_proto::machine::Timestamp) -> super::top::NodeTop =
+        |node| Ok(node.admin.top.read(&node.system, minutes, since));
     "health" READ: Health -> health::NodeHealth =
         |node| Ok(health::of_node(&node.system, &node.config, &node.certificates, &node.domains));
     "settings": Settings -> settings::NodeSettings = |node| Ok(settings::of_node(&node.config));

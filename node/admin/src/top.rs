@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_actors::System;
 use muster_actors::diagnostics::{TopCounts, TopLists};
 use muster_actors::tasks::Next;
+use muster_actors::{System, now};
+use muster_proto::machine::Timestamp;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +27,21 @@ pub struct NodeTop {
     pub lists: TopLists<TopCounts>,
 }
 
+/// The start of a window.
+#[derive(Clone, Copy)]
+struct Start {
+    instant: Instant,
+    date: Timestamp,
+}
+
+impl Start {
+    fn now() -> Self {
+        Self { instant: Instant::now(), date: now() }
+    }
+}
+
 struct Window {
-    began: Instant,
+    began: Start,
     lists: TopLists<TopCounts>,
 }
 
@@ -35,7 +49,7 @@ struct History {
     /// The complete windows, newest first.
     windows: VecDeque<Window>,
     /// The start of the window that the actors are counting.
-    began: Instant,
+    began: Start,
 }
 
 /// The windows of the last minutes.
@@ -43,7 +57,7 @@ pub(crate) struct TopHistory(Mutex<History>);
 
 impl Default for TopHistory {
     fn default() -> Self {
-        Self(Mutex::new(History { windows: VecDeque::new(), began: Instant::now() }))
+        Self(Mutex::new(History { windows: VecDeque::new(), began: Start::now() }))
     }
 }
 
@@ -58,7 +72,7 @@ pub fn start(system: System, state: Arc<AdminState>) {
 impl TopHistory {
     fn end_window(&self, system: &System) {
         let mut history = self.0.lock();
-        let began = std::mem::replace(&mut history.began, Instant::now());
+        let began = std::mem::replace(&mut history.began, Start::now());
         let mut lists = system.top_counters().take();
         lists.truncate();
 
@@ -66,17 +80,21 @@ impl TopHistory {
         history.windows.truncate(MINUTES_MAX);
     }
 
-    /// The counts of the present window and of so many complete ones.
-    pub(crate) fn read(&self, system: &System, minutes: usize) -> NodeTop {
+    /// The counts of the present window and of so many complete ones. A window that began before `since` is left out.
+    pub(crate) fn read(&self, system: &System, minutes: usize, since: Timestamp) -> NodeTop {
         let history = self.0.lock();
+        if history.began.date < since {
+            return NodeTop { period: Duration::ZERO, lists: TopLists::default() };
+        }
+
         let mut began = history.began;
         let mut lists = system.top_counters().read();
-        for window in history.windows.iter().take(minutes) {
+        for window in history.windows.iter().take(minutes).take_while(|window| window.began.date >= since) {
             began = window.began;
             lists.add(&window.lists);
         }
 
         lists.truncate();
-        NodeTop { period: began.elapsed(), lists }
+        NodeTop { period: began.instant.elapsed(), lists }
     }
 }

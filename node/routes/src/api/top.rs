@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use actix_web::web::{Data, Json, Query, ReqData};
 use muster_actors::diagnostics::{TopCounts, TopLists};
 use muster_proto::authorization::Target;
+use muster_proto::machine::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -120,6 +121,12 @@ fn in_range(name: &str, value: usize, max: usize) -> Result<usize, ApiError> {
     (1..=max).contains(&value).then_some(value).ok_or_else(refusal)
 }
 
+/// When the newest domain of a tenant was added. Earlier counts can belong to a former holder of its name.
+fn start_of_tenancy(caller: &Caller, shared: &Shared) -> Timestamp {
+    let records = caller.permitted().filter_map(|domain| shared.stored_domains.record(&domain.name));
+    Timestamp(records.map(|record| record.created).max().unwrap_or(0))
+}
+
 pub(super) async fn show(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
@@ -128,7 +135,9 @@ pub(super) async fn show(
     let minutes = in_range("minutes", query.minutes.unwrap_or(MINUTES), MINUTES_MAX)?;
     let limit = in_range("limit", query.limit.unwrap_or(ENTRIES), ENTRIES_MAX)?;
 
-    let (mut answers, mut unanswered) = ask_nodes(&shared, &rpc::Top(minutes)).await?;
+    let sees_all = caller.may(Target::Cluster);
+    let since = if sees_all { Timestamp(0) } else { start_of_tenancy(&caller, &shared) };
+    let (mut answers, mut unanswered) = ask_nodes(&shared, &rpc::Top(minutes, since)).await?;
     if let Some(wanted) = &query.node {
         answers.retain(|(node, _)| node == wanted);
         unanswered.retain(|node| node == wanted);
@@ -137,7 +146,6 @@ pub(super) async fn show(
         }
     }
 
-    let sees_all = caller.may(Target::Cluster);
     let merge = Merge { answers: &answers, caller: &caller, sees_all, limit };
     Ok(Json(Top {
         seconds: answers.iter().map(|(_, answer)| answer.period.as_secs()).max().unwrap_or(0),

@@ -1,5 +1,9 @@
 //! The lists of the accounts, rooms, domains and IP addresses that cause the most stanzas.
 
+use std::cell::RefCell;
+
+use muster_kit::{poll_until, wait_until};
+
 use super::diagnostics::{Cluster, message};
 use super::*;
 
@@ -107,4 +111,36 @@ fn any_node_answers_for_all_nodes_or_for_one_and_a_tenant_sees_only_its_domain()
             one.call("GET", &format!("{TOP}?{query}"), &[("authorization", &one.token)], &Value::Null);
         assert_eq!(answer.0, status, "{query}");
     }
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn the_next_holder_of_a_name_does_not_see_the_former_tenant() {
+    const FORMER: &str = "former@a.test";
+    const NEXT: &str = "next@a.test";
+    let api = Api::for_usage("");
+    let add_tenant = |account: &str| {
+        api.does("POST", "/domains", "/domains", json!({ "name": "a.test" }));
+        api.add(account);
+        api.bind(account, "desk")
+    };
+
+    send_all(&mut add_tenant(FORMER), "");
+    api.does("DELETE", "/domains/{name}", "/domains/a.test?confirm=a.test", Value::Null);
+    wait_until(|| {
+        api.call("GET", "/domains/a.test", &[("authorization", &api.token)], &Value::Null).0 == 404
+    });
+    let next = RefCell::new(add_tenant(NEXT));
+    let token = api.tenant_token("next", &["read"], "a.test");
+
+    let read_as_tenant = || {
+        send_all(&mut next.borrow_mut(), "");
+        let top = api.send(&token, &format!("GET {TOP}")).1;
+        assert!(!top.to_string().contains(FORMER), "{top}");
+        top
+    };
+    read_as_tenant();
+    api.hasten("top");
+    poll_until("the next window", read_as_tenant, |top| names(&top["accounts"]) == [NEXT]);
+    assert!(names(&api.top("minutes=10")["accounts"]).contains(&FORMER));
 }

@@ -16,7 +16,7 @@ const HALL: &str = "hall@conference.capulet.lit";
 const BOSS: &str = "boss@a.test";
 
 impl Api {
-    fn for_usage(more: &str) -> Self {
+    pub(super) fn for_usage(more: &str) -> Self {
         let address = free_address();
         Self::with(&format!(
             "[[listener]]\nkind = 'client'\naddress = '{address}'\ntls = 'none'\n[auth]\niterations = 4096\n\
@@ -36,7 +36,7 @@ impl Api {
     }
 
     /// Makes a task run its next step now. The supervisor restarts a task soon after a panic.
-    fn hasten(&self, task: &str) {
+    pub(super) fn hasten(&self, task: &str) {
         self.running.as_ref().unwrap().system().unwrap().tasks().inject_panic(task);
     }
 
