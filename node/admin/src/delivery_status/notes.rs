@@ -10,7 +10,13 @@ pub(super) fn about(party: &Party, contact: &BareJid) -> Vec<String> {
     let address = &party.address;
     let side = match &party.side {
         Ok(side) => side,
-        Err(reason) => return vec![unexamined(reason, address)],
+        Err(reason) => {
+            // Only the archive of a sender takes the error for its message.
+            let errors = format!(
+                "If {contact} has answered a message with an error, the list does not show that error."
+            );
+            return vec![unexamined(reason, address), errors];
+        }
     };
 
     let mut notes = distinct(side.present.iter().map(|fact| present(*fact, address, contact)).collect());

@@ -153,6 +153,12 @@ fn no_part_of_a_message_or_of_an_error_is_shown() {
     let states = ["confirmed", "refused undefined-condition", "stored"];
     let expected = states.map(|state| format!("juliet {state} juliet romeo"));
     api.expect_status(JULIET, ROMEO, &expected.each_ref().map(String::as_str));
+
+    // The receiver's side does not keep the error, and a note says so.
+    let tenant = api.tenant_token("tenant", &["support"], "montague.lit");
+    let page = api.send(&tenant, &format!("GET /delivery-status/{ROMEO}/{JULIET}")).1;
+    assert_eq!(lines(&page)[1], "juliet stored romeo");
+    assert!(has_note(&page, &format!("If {ROMEO} has answered a message with an error")), "{page}");
 }
 
 #[test]
