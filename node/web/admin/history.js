@@ -37,11 +37,12 @@ export function audit(main, site) {
 }
 
 /** The level and the text of the line above the backups. */
-function backupState(runs, isOverdue) {
+function backupState(runs, isOverdue, lacksUploads) {
   const complete = runs.find(({ error }) => !error);
   const last = complete ? `Last complete backup: ${ago(complete.at / 1000)}.` : "No complete backup is recorded.";
   if (runs[0]?.error) return ["error", `The last backup has failed. ${last}`];
   if (isOverdue) return ["warning", `A backup is overdue. ${last}`];
+  if (lacksUploads) return ["warning", `The last backup lacks uploaded files. ${last}`];
   return [complete ? "good" : "warning", last];
 }
 
@@ -49,12 +50,12 @@ export function backups(main, site) {
   const row = (run) => h("tr", { "data-key": run.at },
     h("th", { scope: "row" }, date(run.at / 1000)),
     h("td", { class: "state-cell" }, h("span", { class: `state ${run.error ? "down" : ""}` }, run.error ? "failed" : "complete")),
-    h("td", { class: "wide" }, run.file === "-" ? "standard output" : h("code", null, run.file), h("small", { class: "below" }, `on ${run.node}`, run.error && `: ${run.error}`)),
+    h("td", { class: "wide" }, run.file === "-" ? "standard output" : h("code", null, run.file), h("small", { class: "below" }, `on ${run.node}`, run.error && `: ${run.error}`, run.uploads_missing > 0 && `; missing uploads: ${count(run.uploads_missing)}`)),
     [run.accounts, run.messages, run.uploads].map((value) => h("td", { class: `number ${run.error ? "minor" : ""}` }, run.error ? "–" : count(value))));
 
   async function look() {
-    const { backups: runs, overdue } = await get(withSite("/backups", site));
-    const [level, text] = backupState(runs, overdue);
+    const { backups: runs, overdue, lacks_uploads: lacksUploads } = await get(withSite("/backups", site));
+    const [level, text] = backupState(runs, overdue, lacksUploads);
     update(main, heading("Backups", siteChooser("backups", site)),
       h("ul", { class: "warnings" }, h("li", { class: level }, h("b", null, text))),
       h("h2", null, "Make a backup"),

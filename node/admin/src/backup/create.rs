@@ -159,6 +159,7 @@ impl<W: Write> Backup<W> {
         if missing == 0 {
             return Ok(());
         }
+        self.summary.files_missing += missing;
         self.add(&Item::LeftOut(&format!(
             "Uploads whose file was not found: {missing}. Unused upload slots count too. If these are many, check [upload] and its mount."
         )))
@@ -177,6 +178,7 @@ impl<W: Write> Backup<W> {
         }
         self.note_missing(missing)?;
         if denied > 0 {
+            self.summary.files_missing += denied;
             self.add(&Item::LeftOut(&format!(
                 "{denied} uploads for which the bucket answered AccessDenied. Without s3:ListBucket, unused upload slots get this answer too."
             )))?;

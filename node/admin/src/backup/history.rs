@@ -70,7 +70,10 @@ pub struct BackupRun {
     /// The number of saved messages of archives.
     messages: u64,
     /// The number of saved uploads.
-    uploads: u64,
+    pub(super) uploads: u64,
+    /// The number of unexpired uploads whose file could not be read. Unused upload slots count too. It is 0 with `--no-files`.
+    #[serde(default)]
+    pub(super) uploads_missing: u64,
     /// The reason of a failure. Null if the backup is complete.
     pub(super) error: Option<String>,
 }
@@ -89,6 +92,7 @@ pub async fn record(config: &Config, file: String, outcome: Result<&Summary, Str
         accounts: count(CREDENTIALS.name),
         messages: count(ARCHIVE.name) + count(HISTORY.name),
         uploads: summary.map_or(0, |it| it.files),
+        uploads_missing: summary.map_or(0, |it| it.files_missing),
         // An error can quote a signed URL of the bucket.
         error: outcome.err().map(|error| muster_runtime::log::without_url_secrets(&error)),
     };

@@ -1,4 +1,4 @@
-//! Reports failed and overdue backups to Health and in metrics.
+//! Reports failed and overdue backups to Health and in metrics. Health also reports a backup that lacks uploaded files.
 //!
 //! `muster backup` runs outside the nodes, so no supervisor sees it. Each node reads the [`History`] from the store instead.
 //! A run that is killed, or that never starts, leaves no entry there. It is noticed when the backup becomes overdue.
@@ -21,6 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which Health waits for the store. Health must also answer during an outage.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 const DAY: Duration = Duration::from_secs(86_400);
+/// The percentage of missing uploads from which Health warns. The store also lists the slots of cancelled uploads, so a few are normal.
+const MISSING_PERCENT_MIN: u64 = 10;
 
 muster_metrics::declare! {
     Gauge muster_backup_failed(): "1 if the last run of `muster backup` has failed, else 0.";
@@ -38,6 +40,13 @@ pub fn is_overdue(history: &History, days_max: u16) -> bool {
     let last = history.last_complete().map_or(history.since, |run| run.at);
     let age = Duration::from_millis(muster_actors::now().0.saturating_sub(last));
     days_max > 0 && age > DAY * u32::from(days_max)
+}
+
+/// The last complete run, if it lacks many of the uploads that the store lists.
+pub fn run_without_uploads(history: &History, days_max: u16) -> Option<&BackupRun> {
+    let run = history.last_complete().filter(|run| run.uploads_missing > 0 && days_max > 0)?;
+    let listed = run.uploads + run.uploads_missing;
+    (run.uploads_missing * 100 >= listed * MISSING_PERCENT_MIN).then_some(run)
 }
 
 /// Starts the history if the store has none, and keeps the metrics up to date while the node runs.
@@ -76,6 +85,19 @@ fn findings(history: &History, days_max: u16) -> Vec<Finding> {
         let fix =
             "Remove the cause, and run `muster backup` again. `muster backup list` shows the earlier runs.";
         findings.push(Check::Backups.finding(Severity::Error, what, fix));
+    }
+
+    if let Some(run) = run_without_uploads(history, days_max) {
+        let what = format!(
+            "The last backup, on {} at {}, lacks {} of {} uploaded files.",
+            run.node,
+            stamp(run.at),
+            run.uploads_missing,
+            run.uploads + run.uploads_missing
+        );
+        let fix = "Check [upload] on that node, and its mount or the rights of its key. Then run `muster backup` again. \
+                   Cancelled uploads count too: see docs/backup.md#watch-your-backups.";
+        findings.push(Check::Backups.finding(Severity::Warning, what, fix));
     }
 
     if is_overdue(history, days_max) {

@@ -68,7 +68,7 @@ impl Server {
     async fn backup(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let summary = create(&self.config, true, &mut bytes).await.unwrap();
-        assert_eq!(verify(&bytes[..]).unwrap(), summary);
+        assert_eq!(verify(&bytes[..]).unwrap(), Summary { files_missing: 0, ..summary });
         bytes
     }
 

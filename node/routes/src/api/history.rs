@@ -13,7 +13,7 @@ use super::error::ApiError;
 use super::{ApiResult, Done, system};
 use crate::state::Shared;
 use muster_admin::backup::history::{BACKUP_RUNS, BackupRun};
-use muster_admin::backup::status::is_overdue;
+use muster_admin::backup::status::{is_overdue, run_without_uploads};
 use muster_runtime::audit_log::{self, AuditPage};
 
 /// The parameters of a page in a list that begins with the newest entry.
@@ -45,6 +45,8 @@ pub(super) struct BackupList {
     backups: Vec<BackupRun>,
     /// Whether no backup was completed within `admin.backup_days_max`.
     overdue: bool,
+    /// Whether the last complete backup lacks at least a tenth of the uploaded files.
+    lacks_uploads: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -90,7 +92,9 @@ pub(super) async fn backups(shared: Data<Shared>) -> ApiResult<BackupList> {
     let history = BACKUP_RUNS.get(CLUSTER).read(&system(&shared)?.accounts()).await?;
     let days_max = shared.settings.config().admin.backup_days_max;
     let overdue = history.as_ref().is_some_and(|history| is_overdue(history, days_max));
-    Ok(Json(BackupList { backups: history.map(|history| history.runs).unwrap_or_default(), overdue }))
+    let lacks_uploads = history.as_ref().is_some_and(|it| run_without_uploads(it, days_max).is_some());
+    let backups = history.map(|history| history.runs).unwrap_or_default();
+    Ok(Json(BackupList { backups, overdue, lacks_uploads }))
 }
 
 fn require_domain(caller: &Caller, shared: &Shared, name: &str) -> Result<(), ApiError> {

@@ -4,8 +4,9 @@ use muster_actors::storage::{self, Batch};
 use muster_cli::serve::Running;
 use muster_dev::child::Process;
 use muster_kit::{eventually, poll_until};
-use muster_proto::accounts::files::DISCARDED_FILES;
+use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
 use muster_proto::store::{self, CLUSTER, catalogue};
+use muster_proto::upload::FileLocation;
 use serde_json::{Value, json};
 
 use super::membership::members;
@@ -137,6 +138,48 @@ fn a_backup_is_overdue_after_the_configured_days() {
         poll_until("the setting", || scene.backup_findings(), |findings| findings.len() == expected);
         assert!(!is_overdue());
     }
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn health_warns_if_a_backup_lacks_uploaded_files() {
+    let scene = Scene::new(&format!(
+        "[upload]\nstore = 'directory'\ndirectory = 'files'\nurl = 'http://{0}'\n\
+         [[listener]]\nkind = 'upload'\naddress = '{0}'\ntls = 'none'\n",
+        free_address()
+    ));
+    let _node = scene.start_process();
+    scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
+    let backup = scene.folder.path().join("backup");
+    let missing_after_backup = |options: &[&str]| {
+        scene.says(&[&["backup", text(&backup)], options].concat(), "");
+        scene.result_of(&["backup", "list"])["backups"][0]["uploads_missing"].take()
+    };
+
+    // Of 12 slots, one has expired and one was never used.
+    let now = muster_actors::now().0;
+    let today = (now / DAY_MILLIS).to_string();
+    let directory = scene.folder.path().join("files").join(&today);
+    std::fs::create_dir_all(&directory).unwrap();
+    for number in 0..12 {
+        let day = if number == 0 { "100" } else { &today };
+        let location = FileLocation::new(day, &format!("{number:A>24}"), "a.jpg").unwrap();
+        scene.write_to_store(UPLOADS.append("juliet@capulet.lit", now * 1_000 + number, &location.path()));
+        if number > 1 {
+            std::fs::write(directory.join(location.file()), "rose").unwrap();
+        }
+    }
+    assert_eq!(missing_after_backup(&[]), 1);
+    assert_eq!(scene.backup_findings(), [""; 0]);
+
+    std::fs::remove_dir_all(directory).unwrap();
+    assert_eq!(missing_after_backup(&[]), 11);
+    let findings = scene.backup_findings();
+    assert!(findings.len() == 1 && findings[0].ends_with("lacks 11 of 11 uploaded files."), "{findings:?}");
+    assert_eq!(scene.result_of(&["backup", "list"])["lacks_uploads"], true);
+
+    assert_eq!(missing_after_backup(&["--no-files"]), 0);
+    assert_eq!(scene.backup_findings(), [""; 0]);
 }
 
 /// Waits until the supervisor shows a failure with this text, or no failure for `None`.
