@@ -164,6 +164,10 @@ fn read_list(
             }
         };
         moved.map_err(|error| Error::unreadable(path, &error))?;
+        // Any number of entries can have followed.
+        if length.is_none() && window.view().is_empty() {
+            out.skip("rest of the file", path.display(), "The file ends within an entry.");
+        }
         out.advance(window.offset - before)?;
     }
     Ok(())

@@ -48,6 +48,16 @@ fn a_bad_entry_of_a_list_is_reported_and_not_executed() {
 }
 
 #[test]
+fn a_list_that_ends_within_an_entry_is_reported_as_incomplete() {
+    let list = lua("1", "") + "item({\n\tname = 'mess";
+    let source = directory(&[("a%2eexample/archive/ada.list", &list)]);
+
+    let contents = Contents::of(source.path());
+    assert_eq!(contents.ids(), ["1"]);
+    contents.assert_skipped(&["It is not a Lua", "The file ends within an entry"]);
+}
+
+#[test]
 fn a_bad_term_is_reported() {
     let user = |name: &str| format!("{{passwd,{{<<\"{name}\">>,<<\"a.example\">>}},<<\"pw\">>}}.\n");
     let bad = [
