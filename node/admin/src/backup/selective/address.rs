@@ -4,12 +4,13 @@
 //! So the next run begins an interrupted address again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use jid::BareJid;
 use muster_proto::accounts::files::UPLOADS;
 use muster_proto::accounts::records::TOTP;
 use muster_proto::accounts::restored_contacts::{RESTORED_CONTACTS, RestoredContact, awaiting_contact};
-use muster_proto::accounts::{AccountEnvironment, Change, mirror, references};
+use muster_proto::accounts::{AccountEnvironment, AccountError, Change, mirror, references};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
 use muster_proto::hooks::{FEATURES, State, States};
 use muster_proto::options::HostKind;
@@ -21,6 +22,7 @@ use muster_proto::session::roster::ROSTER;
 use muster_proto::store::catalogue::{self, Shape, Table};
 use muster_proto::store::{Page, Write};
 use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
 
 use super::holders::decode_states;
 use super::plan::Plan;
@@ -28,6 +30,11 @@ use super::saved::Row;
 use super::{Restore, tables};
 use crate::backup::create::unexpired;
 use crate::backup::{BackupError, refused};
+
+/// The time for which the creation of an account waits for a lock. The lock of a dead process expires within a minute.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(120);
+/// The pause between two attempts of that creation.
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason of the references that last while an address is written.
 const PROVISIONAL: &str = "restore";
@@ -355,9 +362,17 @@ impl AddressRestore<'_> {
 
         let mut related = Vec::from_iter(access.totp.map(|sealed| TOTP.put(address, &sealed)));
         related.extend(mirror::change_notice(address, access.credentials.external.as_ref()));
-        let created =
-            restore.target.host.change(address, Change::Mirror(&access.credentials, None), related).await;
-        created.map_err(|error| refused(format!("{address} cannot be created: {error}")))
+
+        let began = Instant::now();
+        loop {
+            let creation = Change::Mirror(&access.credentials, None);
+            match restore.target.host.change(address, creation, related.clone()).await {
+                Ok(()) => return Ok(()),
+                // A killed run can have left the lock of the domain's quota. Each attempt waits some seconds for it.
+                Err(AccountError::Busy) if began.elapsed() < LOCK_WAIT_MAX => sleep(LOCK_PAUSE).await,
+                Err(error) => return Err(refused(format!("{address} cannot be created: {error}"))),
+            }
+        }
     }
 
     async fn create_room(&mut self) -> Result<(), BackupError> {
