@@ -295,6 +295,11 @@ impl AddressRestore<'_> {
             self.plan
                 .note(self.address, "The room returns without an owner. An administrator can appoint one.");
         }
+        if self.kind == HostKind::Rooms && self.is_new {
+            let text = "The room has the members and bans of the backup. Repeat later bans and removals.";
+            self.plan.note(self.address, text);
+        }
+
         let writes =
             kept.into_iter().map(|(user, entry)| AFFILIATIONS.set(self.address, user, entry)).collect();
         self.write_counted(AFFILIATIONS.table, writes).await

@@ -54,6 +54,11 @@ impl Restore<'_> {
                     *admins = self.remaining_administrators(name, admins, plan).await?;
                 }
                 plan.domains.push(name.to_owned());
+                plan.note(
+                    name,
+                    "The domain has the administrators and the state of the backup. Check them with `muster domain show`, \
+                     and repeat a later suspension or removal of an administrator.",
+                );
                 self.note_old_secrets(name, &record, plan)?;
                 if !self.is_dry_run {
                     let added = add_in_store(&self.target.host, self.config, name, &record, writes).await;
