@@ -210,13 +210,11 @@ impl Import<'_> {
 
     /// As [`Import::is_untouched`], and the answer stays true, because the owner is out of service then.
     async fn may_replace(&self, owner: &BareJid, versions: [Option<&Unit>; 2]) -> Result<bool> {
-        if !self.target.may_write(owner)
-            && !(self.is_untouched(owner.as_str(), versions).await?
-                && self.take_out_of_service(owner).await?)
-        {
-            return Ok(false);
-        }
-        self.is_untouched(owner.as_str(), versions).await
+        let is_out_of_service = self.target.may_write(owner)
+            || (self.is_untouched(owner.as_str(), versions).await?
+                && self.take_out_of_service(owner).await?);
+
+        Ok(is_out_of_service && self.is_untouched(owner.as_str(), versions).await?)
     }
 
     /// Merges the units of the source into the store, and counts them. Returns the writes, with that of the ledger.
