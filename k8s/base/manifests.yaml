@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: c1d46d6b7801e1bad76b372218837655
+# k8s/generate has written this file and muster.toml. Checksum: 0f88a59b589bb4ede6f2fdf576e6ba4b
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
