@@ -117,14 +117,20 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "conversation-totals",
             "crashes",
             "event-errors",
+            "import-heartbeat",
+            "import-lock",
             "join-tokens",
             "journal-backlogs",
             "list-entries",
             "list-state",
             "list-terms",
             "lock",
+            "maintenance-requests",
+            "own-exports",
             "room-occupants",
-            "sent-events"
+            "sent-events",
+            "sent-password-links",
+            "usage-pass"
         ]
     );
     assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));

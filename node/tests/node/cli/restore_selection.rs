@@ -639,15 +639,22 @@ fn a_removed_domain_returns_with_all_its_parts() {
 #[ignore = "slow: make test-all"]
 fn nobody_sees_an_interrupted_restore_and_it_can_be_continued_or_cancelled() {
     let server = without_verona();
-    // With this lock, the command fails before it creates the first account.
+    // The command waits for this lock before it creates the first account.
     let quota_lock = format!("{VERONA}/quota");
+    let lock_for = |millis: u64| {
+        let expiry = Timestamp(muster_actors::now().0 + millis);
+        server.write(LOCK.put(&quota_lock, &(expiry, ClusterTime::default(), 1)));
+    };
     let interrupt = || {
-        server.write(
-            LOCK.put(&quota_lock, &(Timestamp(muster_actors::now().0 + 60_000), ClusterTime::default(), 1)),
-        );
-        assert!(server.refusal(VERONA).contains("The same command continues"));
+        lock_for(60_000);
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_muster"));
+        command.args(["restore", text(&server.file()), "--only", VERONA]);
+        command.arg("--config").arg(&server.scene.config);
+        let mut restore = Process::start(command, &server.scene.file("restore.log", "")).unwrap();
+
+        wait_until(|| server.item(MERCUTIO, PRINCE).is_some());
+        restore.kill().unwrap();
         server.write(LOCK.clear(&quota_lock));
-        assert!(server.item(MERCUTIO, PRINCE).is_some());
     };
 
     interrupt();
@@ -664,6 +671,8 @@ fn nobody_sees_an_interrupted_restore_and_it_can_be_continued_or_cancelled() {
     wait_until(|| [PRINCE, MERCUTIO].iter().all(|account| server.tables_of(account).is_empty()));
 
     interrupt();
+    // A killed command can leave the lock. The next one waits for its end.
+    lock_for(20_000);
     assert_eq!(server.restore(VERONA)["accounts"]["restored"], 2);
     assert!(!server.run("import list").contains(VERONA));
     assert!(server.accepts(MERCUTIO, PASSWORD, ""));
