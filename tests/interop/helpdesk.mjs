@@ -66,7 +66,11 @@ assert.match(await (await page.request.get(`http://localhost:${port}${link}`)).t
 const { stdout, stderr } = await muster("user send-reset-link juliet@localhost");
 assert.equal(events.length, 2);
 assert.doesNotMatch(stdout + stderr, /\/password\//);
-assert.match((await muster("audit list")).stdout, /password-link\/send.*who=romeo@localhost/);
+// Each node stores its part of the audit log in the background. The deadline only detects a hang.
+const deadline = Date.now() + 60_000;
+while (!/password-link\/send.*who=romeo@localhost/.test((await muster("audit list")).stdout)) {
+  assert.ok(Date.now() < deadline, "the audit log lacks the request of the helpdesk");
+}
 console.log("the button and the command send a link, which only the webhook sees");
 
 assert.deepEqual(faults, []);
