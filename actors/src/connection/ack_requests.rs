@@ -41,7 +41,7 @@ bitflags::bitflags! {
 
 /// Whether a stanza for a client causes no push notification, and is discarded if its session ends.
 ///
-/// [`ends_with_session`](muster_proto::sm_queue::ends_with_session) also includes room messages, which can cause a push notification.
+/// `ends_with_session` also includes room messages, which can cause a push notification.
 /// It includes IQ results and archive results too, whose acknowledgements let a login continue.
 fn is_transient(stanza: &Stanza) -> bool {
     match stanza.kind {

@@ -1,4 +1,4 @@
-//! An entity whose records have the mark of a [maintenance](muster_proto::maintenance). It never gets a machine.
+//! An entity whose records have the mark of a [maintenance]. It never gets a machine.
 //!
 //! Only such a load confirms a request. It proves that the owner has no machine and no replica, and each later load sees the mark too.
 

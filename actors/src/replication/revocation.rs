@@ -24,7 +24,7 @@ impl NodeContext {
         true
     }
 
-    /// See [`NodeMessage::RevokeReplica`].
+    /// See `NodeMessage::RevokeReplica`.
     pub fn handle_revocation(&self, owner: Incarnation, kind: KindId, address: &BareJid) {
         // A removed owner must never commit again, because its replicas belong to its successor now.
         if self.membership.is_dead(owner) {
@@ -37,7 +37,7 @@ impl NodeContext {
         self.send_essential(owner, NodeMessage::ReplicaRevoked);
     }
 
-    /// See [`NodeMessage::ReplicaRevoked`].
+    /// See `NodeMessage::ReplicaRevoked`.
     pub fn handle_revoked(&self, holder: Incarnation) {
         let mut revocations = self.repair.revocations.lock();
         let entity = revocations.get_mut(&holder).and_then(|queue| queue.pop_front());

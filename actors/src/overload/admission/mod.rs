@@ -336,7 +336,7 @@ impl AdmissionQueue {
         connections + delayed.max(state.sessions.waiting.len())
     }
 
-    /// The longest present wait at a gate, outside the networks of [strangers](peers).
+    /// The longest present wait at a gate, outside the networks of strangers.
     /// The wait for a password hash counts too, unless most passwords are wrong.
     pub fn longest_wait(&self) -> Duration {
         let state = self.state.lock();

@@ -80,7 +80,7 @@ pub struct Summary {
     pub files: u64,
     /// The size of these files.
     pub file_bytes: u64,
-    /// The number of unexpired uploads that the store lists, but whose file could not be read. Only [`create`] sets it.
+    /// The number of unexpired uploads that the store lists, but whose file could not be read. Only [`create()`] sets it.
     pub files_missing: u64,
     /// The secret from which the server derives all others.
     pub secret: Option<muster_cluster::Secret>,
