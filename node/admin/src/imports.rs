@@ -26,7 +26,7 @@ pub struct ImportStatus {
     pub addresses: u64,
     /// The start of the first run, in seconds since 1970.
     pub since: u64,
-    /// What to do about an interrupted one. Empty while it runs.
+    /// The advice for the operator after an interruption. It is empty while the command runs.
     pub fix: String,
 }
 

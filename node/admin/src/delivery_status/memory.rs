@@ -22,7 +22,7 @@ use super::observation::{Conversation, Observation};
 /// The number of stanzas that are taken from one entity.
 const STANZAS_MAX: usize = 1_000;
 
-/// What the entities of one node know about a conversation.
+/// The facts about a conversation that the entities of one node have in memory.
 #[derive(Default, Serialize, Deserialize)]
 pub struct InMemory {
     pub(super) observations: Vec<Observation>,

@@ -21,7 +21,7 @@ pub use side::{Side, SideError};
 pub struct Party {
     /// An account, a room, or any other bare address.
     pub address: BareJid,
-    /// What its archive and its queues know.
+    /// The facts from its archive and its queues, or the reason why they were not read.
     pub side: Result<Side, Unexamined>,
 }
 
@@ -51,7 +51,7 @@ pub struct PageBounds {
 pub struct DeliveryStatusPage {
     /// The oldest message comes first. A page can be empty although another one follows.
     messages: Vec<MessageStatus>,
-    /// What was not examined, and present facts that can explain a missing message, such as a block. The texts are for people.
+    /// Sentences for people. They name the parts that were not examined, and present facts that can explain a missing message.
     pub notes: Vec<String>,
     /// The value of `after` for the next page.
     next: Option<String>,

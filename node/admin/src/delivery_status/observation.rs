@@ -27,7 +27,7 @@ pub(super) struct Observation {
     pub(super) fact: Fact,
 }
 
-/// What a stanza says about a message.
+/// The role of a stanza: it is the message itself, or an answer to that message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Fact {
     /// The stanza is the message, and an archive has it.

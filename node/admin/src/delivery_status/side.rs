@@ -47,7 +47,7 @@ pub enum SideError {
     Request(#[from] RequestError),
 }
 
-/// What the archive and the queues of one account or room know about its conversation with one contact.
+/// The facts about one conversation in the archive and the queues of one account or room.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Side {
     pub(super) is_room: bool,

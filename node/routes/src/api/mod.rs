@@ -411,7 +411,7 @@ static OPERATIONS: &[Operation] = operations! {
     get "/reports/{domain}" by_handler(Scope::Accounts) => history::reports;
     /// Closes an abuse report, which deletes it.
     delete "/reports/{domain}/{id}" by_handler(Scope::Accounts) => history::close_report;
-    /// What the archives and queues know about the messages between an account or a room and another address, without their content. The other side needs rights for that address. The request is audited.
+    /// Lists the state of each message between an account or a room and another address, without its content. The records of the second address need rights for that address. The request is audited.
     get "/delivery-status/{jid}/{contact}" by_path(Scope::Accounts).or(Scope::Support) => delivery_status::show;
     /// The running traces. A trace shows who writes to whom, so the scope is `accounts`.
     get "/traces" by_handler(Scope::Accounts) => diagnostics::traces;
