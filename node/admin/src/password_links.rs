@@ -10,6 +10,7 @@ use muster_proto::accounts::{AccountEnvironment, LOCK};
 use muster_proto::authorization::{IssuingToken, Principal, Requester, Scope, Target};
 use muster_proto::datetime;
 use muster_proto::machine::Timestamp;
+use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
 use muster_proto::store::{Codec, Store, StoreError};
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,30 @@ enum Issuer {
     Account(String, String),
 }
 
+/// The account for which a link is requested.
+pub struct LinkAccount {
+    /// Its address.
+    pub address: BareJid,
+    /// `None`: the account has its home at another site.
+    credentials: Option<Credentials>,
+}
+
+impl LinkAccount {
+    /// Reads the account from its provider. The cache could miss that the account was disabled.
+    ///
+    /// # Errors
+    /// The account does not exist, or its provider failed.
+    pub async fn read(users: &Users, jid: &str) -> Result<Self, UserError> {
+        let address = users.account(jid)?;
+        let credentials = users.host.providers.uncached(&address).await?;
+
+        if credentials.is_none() && users.host.options().foreign_home(&address).is_none() {
+            return Err(UserError::Unknown(address));
+        }
+        Ok(Self { address, credentials })
+    }
+}
+
 /// Creates a link for its issuer, which replaces an earlier one. The caller has checked the rights of `issuer`.
 ///
 /// # Errors
@@ -76,27 +101,28 @@ pub async fn create(
     issuer: Principal<'_>,
     api_token: Option<IssuingToken>,
 ) -> Result<PasswordLink, UserError> {
-    create_for(Recipient::Issuer, users, jid, issuer, api_token).await
+    let account = LinkAccount::read(users, jid).await?;
+    create_for(Recipient::Issuer, users, &account, issuer, api_token).await
 }
 
 /// As [`create`], for any recipient. The caller must show the link only to that recipient.
 ///
 /// # Errors
-/// Those of [`create`].
+/// The account is disabled, or is managed in another system.
 pub async fn create_for(
     recipient: Recipient,
     users: &Users,
-    jid: &str,
+    LinkAccount { address, credentials }: &LinkAccount,
     issuer: Principal<'_>,
     api_token: Option<IssuingToken>,
 ) -> Result<PasswordLink, UserError> {
-    let (host, account) = (&users.host, users.existing(jid).await?);
+    let (host, account) = (&users.host, address.clone());
     let domain = host.options().domain(account.domain().as_str());
-    let is_mirrored = host.exists(&account).await?.is_some_and(|found| found.external.is_some());
+    let is_mirrored = credentials.as_ref().is_some_and(|found| found.external.is_some());
     if is_mirrored || domain.as_ref().is_some_and(|domain| domain.provider.is_read_only) {
         return Err(UserError::ReadOnly(account));
     }
-    if host.providers.is_disabled(&account).await? {
+    if credentials.as_ref().is_some_and(|found| found.disabled) {
         return Err(UserError::Disabled(account));
     }
     let token = SessionToken::new(account);

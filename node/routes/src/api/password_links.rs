@@ -20,7 +20,7 @@ use super::caller::Caller;
 use super::error::ApiError;
 use crate::state::Shared;
 use muster_admin::account_rates;
-use muster_admin::password_links::{self, PasswordLink, Recipient};
+use muster_admin::password_links::{self, LinkAccount, PasswordLink, Recipient};
 
 /// A link that the webhooks have accepted.
 #[derive(Serialize, ToSchema)]
@@ -53,8 +53,9 @@ pub(super) async fn send(
     jid: Path<String>,
 ) -> ApiResult<SentPasswordLink> {
     let (_, users) = users(&shared)?;
-    let account = users.existing(&jid).await?;
-    let webhooks = webhooks_for(&shared, &account);
+    let found = LinkAccount::read(&users, &jid).await?;
+    let account = &found.address;
+    let webhooks = webhooks_for(&shared, account);
     if webhooks.is_empty() {
         let why = format!(
             "no link was sent, because no webhook gets the event password_link of {account}. \
@@ -68,14 +69,14 @@ pub(super) async fn send(
     let _permit = permit.ok_or_else(|| ApiError::new(StatusCode::TOO_MANY_REQUESTS, busy))?;
 
     // Each link causes a mail or an SMS, and replaces the link that the user may be about to open.
-    if !account_rates::count_sent_link(&users.host, &account).await? {
+    if !account_rates::count_sent_link(&users.host, account).await? {
         let why = format!("too many links were sent to {account}; please try again in ten minutes");
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
 
     let (issuer, token) = (caller.principal(), caller.issuing_token());
     let PasswordLink { url, expires } =
-        password_links::create_for(Recipient::Webhook, &users, &jid, issuer, token).await?;
+        password_links::create_for(Recipient::Webhook, &users, &found, issuer, token).await?;
     let event = json!({
         "event": EventKind::PasswordLink,
         "address": account.as_str(),
