@@ -161,7 +161,7 @@ impl Users {
     pub async fn set_password(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
         let jid = self.existing(jid).await?;
         let credentials = self.derive(&jid, password).await?;
-        self.run(jid, Operation::SetPassword(credentials, None)).await
+        self.run(jid, Operation::reset_password(credentials)).await
     }
 
     /// Ends the sessions of an account, and refuses its logins with this reason. Its credentials stay.
@@ -261,7 +261,7 @@ impl Users {
             None => self.derive(&jid, &secret).await?,
         };
         let operation =
-            if exists { Operation::SetPassword(credentials, None) } else { Operation::Create(credentials) };
+            if exists { Operation::reset_password(credentials) } else { Operation::Create(credentials) };
         self.run(jid, operation).await
     }
 

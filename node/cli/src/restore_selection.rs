@@ -2,7 +2,7 @@
 
 use muster_admin::backup::selective::{self, AddressCounts, Note, Plan, Selection, VerifiedBackup};
 use muster_config::Config;
-use muster_proto::accounts::restored_contacts::RESTORED_CONTACTS;
+use muster_proto::accounts::ORDERS;
 use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::groups::GROUPS;
 use muster_proto::room::AFFILIATIONS;
@@ -29,7 +29,7 @@ pub(super) fn run(config: &Config, backup: VerifiedBackup, selection: &Selection
     describe(&plan);
     match selection.is_dry_run {
         true => say!("This was a dry run. Nothing was written."),
-        false if plan.records.contains_key(RESTORED_CONTACTS.name) => {
+        false if plan.records.contains_key(ORDERS.name) => {
             say!("The restore is complete. The nodes now add the accounts to the lists of their contacts.");
         }
         false => say!("The restore is complete."),

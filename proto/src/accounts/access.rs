@@ -1,24 +1,19 @@
 //! Changes that revoke access: a new password, a revoked device, the revocation of all access.
 //!
-//! The batch that changes the credentials also records a [`Revocation`]. The session of the account ends the streams and the push
-//! registrations, and then removes the record.
+//! The batch that changes the credentials also records a [`Revocation`] as a [`PendingOrder`]. The session entity of the account
+//! ends the streams and the push registrations, and then confirms the order.
 
-use jid::{BareJid, Jid};
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use super::orders::{ORDERS, PendingOrder};
 use super::records;
-use super::{AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE};
+use super::{AccountEnvironment, AccountError, Change, Outcome};
 use crate::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, Token};
-use crate::machine::{Order, SessionId, Timestamp};
+use crate::machine::{SessionId, Timestamp};
 use crate::sasl::{Credentials, tokens};
 use crate::session::Resource;
-use crate::store::{StoreError, Write, table};
-
-table! {
-    /// The revocations that no session has confirmed, by address and device.
-    pub REVOCATIONS: Map<str, Revocation> = "revocations", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
-}
+use crate::store::{StoreError, Write};
 
 /// The number of attempts to change credentials that other operations change at the same time.
 pub(super) const ATTEMPTS_MAX: usize = 8;
@@ -49,25 +44,18 @@ impl Revocation {
             })
     }
 
-    /// The write that removes the record.
-    pub(crate) fn confirmation(&self, account: &BareJid) -> Write {
-        REVOCATIONS.remove(account.domain().as_str(), &self.field(account))
-    }
-
-    fn field(&self, account: &BareJid) -> String {
-        self.device.as_ref().map_or_else(|| account.to_string(), |device| format!("{account}/{device}"))
-    }
-
     /// Whether a record revokes the session that this revocation spares. That session's own record remains after a failover.
     async fn is_overruled(
         &self,
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<bool, StoreError> {
-        let (domain, field) = (account.domain().as_str(), self.field(account));
+        let (domain, field) = (account.domain().as_str(), PendingOrder::Revoke(self.clone()).field(account));
+        let Some(json) = ORDERS.raw().get(domain, &field).read(host).await? else { return Ok(false) };
+
         // A damaged record counts too.
-        Ok(REVOCATIONS.contains(domain, &field).read(host).await?
-            && REVOCATIONS.get(domain, &field).read(host).await?.is_none_or(|it| it.except != self.except))
+        let recorded = ORDERS.decode_value(domain, &field, json)?;
+        Ok(!matches!(recorded, Some(PendingOrder::Revoke(other)) if other.except == self.except))
     }
 
     /// The writes that record the revocation and remove the invitations.
@@ -77,8 +65,8 @@ impl Revocation {
         account: &BareJid,
     ) -> Result<Vec<Write>, StoreError> {
         let mut writes = self.invitation_writes(host, account).await?;
-        let record = Self { until: Some(host.now()), ..self.clone() };
-        writes.push(REVOCATIONS.set(account.domain().as_str(), &self.field(account), &record));
+        let order = PendingOrder::Revoke(Self { until: Some(host.now()), ..self.clone() });
+        writes.push(order.record(account));
         Ok(writes)
     }
 
@@ -107,14 +95,13 @@ impl Revocation {
         if !host.has_cluster() {
             return Ok(());
         }
-        let order = Message::Order(account.clone(), Order::Revoke(self.clone()));
-        let is_handled = host.deliver(vec![Message::Barrier, order]).await;
+        let outcome = PendingOrder::Revoke(self.clone()).send(host, account).await;
         // A session may have made an invitation just before its end.
         let late = self.invitation_writes(host, account).await?;
         if !late.is_empty() {
             host.write(late).await?;
         }
-        is_handled.then_some(()).ok_or(AccountError::Unconfirmed)
+        outcome
     }
 }
 
@@ -150,6 +137,7 @@ pub(super) async fn set_password(
     address: &BareJid,
     new: &Credentials,
     by: Option<SessionId>,
+    expected: Option<&Credentials>,
 ) -> Outcome {
     let revocation = Revocation { except: by, ..Revocation::default() };
     // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no such record exists.
@@ -158,7 +146,7 @@ pub(super) async fn set_password(
     for _ in 0..if by.is_some() { 1 } else { ATTEMPTS_MAX } {
         let was_revoked = is_revoked().await?;
         let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;
-        if was_revoked || is_revoked().await? {
+        if was_revoked || is_revoked().await? || expected.is_some_and(|expected| *expected != old) {
             break;
         }
         let mut writes = revocation.writes(host, address).await?;
@@ -202,23 +190,4 @@ pub(super) async fn revoke_device(
     writes.push(tokens::TOKENS.remove(address, &client));
     host.write(writes).await?;
     revocation.enforce(host, address).await
-}
-
-/// Repeats the revocations that no session has confirmed.
-pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let mut pages = REVOCATIONS.raw().pages(domain, PAGE_SIZE);
-    let order = |(name, json): (String, Vec<u8>)| {
-        let address = Jid::stored(&name).ok()?;
-        // A damaged record revokes all access of its device or account.
-        let all = || Revocation {
-            device: address.resource().map(|it| it.as_str().into()),
-            ..Revocation::default()
-        };
-        let revocation = REVOCATIONS.decode_value(domain, &name, json).ok()?.unwrap_or_else(all);
-        Some(Message::Order(address.into_bare(), Order::Revoke(revocation)))
-    };
-    while let Some(page) = pages.next(host).await? {
-        host.deliver(page.into_iter().filter_map(order).collect()).await;
-    }
-    Ok(())
 }

@@ -8,7 +8,8 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::stored;
 use super::{
-    AccountEnvironment, AccountError, Change, Outcome, Revocation, StateChange, records, removal, retirement,
+    AccountEnvironment, AccountError, Change, Outcome, PendingOrder, Revocation, StateChange, records,
+    removal, retirement,
 };
 use crate::sasl::{Credentials, External, Source};
 use crate::store::{StoreError, Write, table};
@@ -198,15 +199,16 @@ pub(super) async fn update(
 
     // A session entity that was loaded while the account was disabled sends no notifications until it learns of the change.
     let new = old.mirroring(external);
-    let enabling = (old.disabled && !new.disabled).then(|| StateChange(host.random()));
-    writes.extend(enabling.map(|change| change.record(address)));
+    let enabling =
+        (old.disabled && !new.disabled).then(|| PendingOrder::CheckState(StateChange(host.random())));
+    writes.extend(enabling.as_ref().map(|order| order.record(address)));
     host.change(address, Change::Mirror(&new, Some(old)), writes).await?;
 
     if let Some(revocation) = revocation {
         revocation.enforce(host, address).await?;
     }
     match enabling {
-        Some(change) => change.enforce(host, address).await,
+        Some(order) => order.send(host, address).await,
         None => Ok(()),
     }
 }

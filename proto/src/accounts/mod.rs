@@ -12,6 +12,7 @@ pub mod files;
 mod former;
 mod lock;
 pub mod mirror;
+mod orders;
 mod provider;
 mod quota;
 pub mod records;
@@ -30,11 +31,12 @@ use std::time::Duration;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-pub use self::access::{REVOCATIONS, Revocation};
+pub use self::access::Revocation;
 pub use self::creation::{create_invited, invitation, register};
 pub use self::former::FormerAccount;
 pub(crate) use self::lock::Lock;
 pub use self::lock::{LOCK, with_lock};
+pub use self::orders::{ORDERS, PendingOrder, has_access_order};
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::quota::within_quota;
 pub use self::removal::{
@@ -43,7 +45,7 @@ pub use self::removal::{
 };
 pub use self::retirement::retired_address;
 pub use self::rights::configure;
-pub use self::suspension::{InvalidReason, STATE_CHANGES, StateChange, SuspensionReason};
+pub use self::suspension::{InvalidReason, StateChange, SuspensionReason};
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
 use crate::machine::{Clocks, Order, SessionId, Timestamp, store_error, unknown_outcome};
@@ -144,8 +146,15 @@ pub enum Operation {
     Create(Box<Credentials>),
     /// Claims the name for this site, so that an invitation can reserve it.
     ClaimName,
-    /// Sets the password and revokes all access. If the user made the change, the session with this number continues.
-    SetPassword(Box<Credentials>, Option<SessionId>),
+    /// Sets the password and revokes all access.
+    SetPassword {
+        /// The keys of the new password.
+        new: Box<Credentials>,
+        /// The session in which the user has made the change. It continues.
+        by: Option<SessionId>,
+        /// The operation fails with [`AccountError::Busy`] unless the account still has these credentials.
+        expected: Option<Box<Credentials>>,
+    },
     /// Ends the sessions, and refuses logins until [`Operation::Enable`]. The reason replaces an earlier one.
     Disable(Option<SuspensionReason>),
     /// Lets a disabled account log in again, with the credentials that it had.
@@ -282,12 +291,19 @@ impl From<AccountError> for StanzaError {
 pub type Outcome = Result<(), AccountError>;
 
 impl Operation {
+    /// An administrator's [`Operation::SetPassword`], which replaces any credentials and ends all sessions.
+    pub fn reset_password(new: Box<Credentials>) -> Self {
+        Self::SetPassword { new, by: None, expected: None }
+    }
+
     /// The site at which the operation must run.
     pub fn location(&self, account: &BareJid, options: &Options) -> Location {
         match self {
-            Self::SetPassword(..) | Self::Disable(_) | Self::Enable | Self::RevokeAccess | Self::Remove => {
-                options.location(account)
-            }
+            Self::SetPassword { .. }
+            | Self::Disable(_)
+            | Self::Enable
+            | Self::RevokeAccess
+            | Self::Remove => options.location(account),
             Self::Configure(..) | Self::RevokeRights if !options.sites.is_primary() => {
                 Location::At(SiteId::PRIMARY)
             }
@@ -300,7 +316,7 @@ impl Operation {
     pub fn audited_change(&self) -> Option<&'static str> {
         match self {
             Self::Create(_) => Some("create"),
-            Self::SetPassword(..) => Some("set password"),
+            Self::SetPassword { .. } => Some("set password"),
             Self::Enable => Some("enable"),
             Self::Disable(_) => Some("disable"),
             Self::RevokeAccess => Some("revoke access"),
@@ -320,7 +336,9 @@ impl Operation {
         match self {
             Self::Create(credentials) => creation::create(host, account, &credentials, vec![]).await,
             Self::ClaimName => host.claim_name(account).await,
-            Self::SetPassword(credentials, by) => access::set_password(host, account, &credentials, by).await,
+            Self::SetPassword { new, by, expected } => {
+                access::set_password(host, account, &new, by, expected.as_deref()).await
+            }
             Self::Disable(reason) => {
                 suspension::set_state(host, account, Change::Disable(reason.as_ref())).await
             }
@@ -368,11 +386,9 @@ pub enum Unfinished {
 /// # Errors
 /// The store failed. The work stays recorded.
 pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<Option<Unfinished>, StoreError> {
-    access::resume(host, domain).await?;
-    suspension::resume(host, domain).await?;
+    orders::resume(host, domain).await?;
     groups::resume(host, domain).await?;
     let removal = removal::resume(host, domain).await?;
-    restored_contacts::resume(host, domain).await?;
     let deletion = files::delete_due(host, domain).await?;
     Ok(removal.or(deletion))
 }

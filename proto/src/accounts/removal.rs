@@ -11,7 +11,7 @@ use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation, files,
     mirror, references,
 };
-use super::{Operation, Unfinished, records, rights};
+use super::{Operation, PendingOrder, Unfinished, records, rights};
 use crate::groups;
 use crate::hooks::FEATURES;
 use crate::machine::{Order, Timestamp};
@@ -231,7 +231,7 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     // The sessions could write until they ended.
     let mut writes = records::closing_writes(address);
     writes.extend(records::erasure_writes(address));
-    writes.push(Revocation::default().confirmation(address));
+    writes.push(PendingOrder::Revoke(Revocation::default()).confirmation(address));
     writes.extend(options.name_check(address, host.now()));
     writes.push(TOMBSTONE.put(tombstone(address), &removed_at.0));
     host.change(address, Change::Remove, writes).await?;

@@ -1,7 +1,7 @@
 //! Disables an account, and enables it again. The credentials and the push registrations stay, so the user's apps work again afterwards.
 //!
-//! The batch that changes the credentials also records a [`StateChange`]. The session entity of the account then reads the credentials,
-//! ends its sessions if the account is disabled, and removes the record. The order carries no state, so late and repeated orders are harmless.
+//! The batch that changes the credentials also records a [`StateChange`] as a [`PendingOrder`]. The session entity of the account
+//! then reads the credentials, and ends its sessions if the account is disabled. The order carries no state, so late and repeated orders are harmless.
 
 use std::fmt;
 
@@ -9,15 +9,8 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, ATTEMPTS_MAX};
-use super::{AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, records};
-use crate::machine::Order;
-use crate::store::{StoreError, Write, table};
-
-table! {
-    /// The changes that no session entity has confirmed. Each field is the address, a slash and the number of a [`StateChange`].
-    pub STATE_CHANGES: Map<str, ()> = "state-changes", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Access];
-}
+use super::orders::PendingOrder;
+use super::{AccountEnvironment, AccountError, Change, Outcome, records};
 
 /// The maximum length of a [`SuspensionReason`], in characters.
 const REASON_CHARS_MAX: usize = 200;
@@ -56,68 +49,26 @@ impl fmt::Display for SuspensionReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateChange(pub u64);
 
-impl StateChange {
-    /// The write that records the change.
-    pub(super) fn record(self, account: &BareJid) -> Write {
-        STATE_CHANGES.set(account.domain().as_str(), &self.field(account), &())
-    }
-
-    /// The write that removes the record.
-    pub(crate) fn confirmation(self, account: &BareJid) -> Write {
-        STATE_CHANGES.remove(account.domain().as_str(), &self.field(account))
-    }
-
-    fn field(self, account: &BareJid) -> String {
-        format!("{account}/{}", self.0)
-    }
-
-    /// Sends the recorded change to the session entity.
-    pub(super) async fn enforce(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
-        if !host.has_cluster() {
-            return Ok(());
-        }
-
-        let order = Message::Order(account.clone(), Order::CheckState(self));
-        let is_handled = host.deliver(vec![Message::Barrier, order]).await;
-        is_handled.then_some(()).ok_or(AccountError::Unconfirmed)
-    }
-}
-
 /// Makes a change that is [`Change::Disable`] or [`Change::Enable`].
 pub(super) async fn set_state(
     host: &impl AccountEnvironment,
     address: &BareJid,
     change: Change<'_>,
 ) -> Outcome {
-    let state_change = StateChange(host.random());
+    let order = PendingOrder::CheckState(StateChange(host.random()));
 
     for _ in 0..ATTEMPTS_MAX {
-        let mut writes = vec![state_change.record(address), records::DASHBOARD_SESSIONS.clear(address)];
+        let mut writes = vec![order.record(address), records::DASHBOARD_SESSIONS.clear(address)];
         // An invitation is refused while its owner is disabled. It does not name the administrator who has issued it for another owner.
         if matches!(change, Change::Disable(_)) {
             writes.extend(access::issued_invitation_removals(host, address).await?);
         }
 
         match host.change(address, change, writes).await {
-            Ok(()) => return state_change.enforce(host, address).await,
+            Ok(()) => return order.send(host, address).await,
             Err(AccountError::Busy) => {}
             Err(error) => return Err(error),
         }
     }
     Err(AccountError::Busy)
-}
-
-/// Repeats the changes that no session entity has confirmed.
-pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let order = |(field, _): (String, Vec<u8>)| {
-        let (address, number) = field.split_once('/')?;
-        let change = StateChange(number.parse().ok()?);
-        Some(Message::Order(BareJid::stored(address).ok()?, Order::CheckState(change)))
-    };
-
-    let mut pages = STATE_CHANGES.raw().pages(domain, PAGE_SIZE);
-    while let Some(page) = pages.next(host).await? {
-        host.deliver(page.into_iter().filter_map(order).collect()).await;
-    }
-    Ok(())
 }

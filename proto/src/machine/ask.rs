@@ -112,7 +112,7 @@ impl<M: Machine> Step<'_, M> {
         let ask = |to| Ask::Operate(address, attempt, to);
         self.ask(ask, move |machine, outcome: Outcome, step| match (&operation, outcome) {
             // A session gets one attempt. A later one could overwrite the change that has ended the session meanwhile.
-            (Operation::SetPassword(_, Some(_)), outcome) => then(machine, outcome, step),
+            (Operation::SetPassword { by: Some(_), .. }, outcome) => then(machine, outcome, step),
             (_, Err(AccountError::Busy)) if waits > 0 => {
                 step.operate_again(account, operation, waits - 1, then)
             }

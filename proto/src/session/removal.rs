@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
 use crate::accounts::records;
-use crate::accounts::{Revocation, references};
+use crate::accounts::{PendingOrder, Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
 use crate::machine::{Machine, SessionId, SocketId, Step, ToSocket};
 use crate::pubsub::{self, Nodes};
@@ -106,7 +106,7 @@ impl Session {
     pub(super) fn revoke(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         self.notify_features(None, &Event::Revoked(revocation), step);
         self.end_revoked(revocation, step);
-        step.persist(vec![revocation.confirmation(&self.address)]);
+        step.persist(vec![PendingOrder::Revoke(revocation.clone()).confirmation(&self.address)]);
     }
 
     /// A device has given up its access. The client ends its session itself.

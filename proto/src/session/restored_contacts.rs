@@ -1,6 +1,7 @@
 //! Takes the roster item of an account that has returned from a backup: see [`crate::accounts::restored_contacts`].
 
 use super::{Generation, Session};
+use crate::accounts::PendingOrder;
 use crate::accounts::restored_contacts::RestoredContact;
 use crate::machine::Step;
 use crate::stanza::{PresenceType, Stanza};
@@ -16,7 +17,7 @@ impl Session {
                 false => self.reconnect(restored, step),
             }
         }
-        step.persist(vec![restored.confirmation(&self.address)]);
+        step.persist(vec![PendingOrder::RestoreContact(restored.clone()).confirmation(&self.address)]);
     }
 
     /// Adds the item, unless the user has blocked the account or has another item. The account then learns the subscriptions.

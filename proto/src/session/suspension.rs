@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
-use crate::accounts::{AccountQuery, StateChange};
+use crate::accounts::{AccountQuery, PendingOrder, StateChange};
 use crate::hooks::{FeatureChange, State};
 use crate::machine::{Machine, Step};
 
@@ -43,7 +43,7 @@ impl Session {
             }
 
             if let Some(change) = change {
-                step.persist(vec![change.confirmation(&session.address)]);
+                step.persist(vec![PendingOrder::CheckState(change).confirmation(&session.address)]);
             }
         });
     }

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::io::Read;
 
+use jid::BareJid;
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{Batch, Pending, Position, Record, Storage};
-use muster_proto::accounts::LOCK;
+use muster_proto::accounts::{LOCK, PendingOrder, Revocation, StateChange};
 use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS, Reservation, Token};
 use muster_proto::store::{Collection, Key, StoreError, Write, catalogue};
 
@@ -178,6 +179,25 @@ fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, V
     }
 }
 
+/// Older backups have a table for each kind of [`PendingOrder`]. Returns the write that records such a field as an order.
+fn as_order(name: Collection, field: &str, value: &[u8]) -> Option<Write> {
+    let mut parts = field.splitn(2, ['/', '\n']);
+    let (account, detail) = (parts.next()?, parts.next());
+
+    let (receiver, order) = match name {
+        "revocations" => {
+            let all = |_| Revocation { device: detail.map(str::to_owned), ..Revocation::default() };
+            (account, PendingOrder::Revoke(serde_json::from_slice(value).unwrap_or_else(all)))
+        }
+        "state-changes" => (account, PendingOrder::CheckState(StateChange(detail?.parse().ok()?))),
+        "restored-contacts" => {
+            (detail.unwrap_or(account), PendingOrder::RestoreContact(serde_json::from_slice(value).ok()?))
+        }
+        _ => return None,
+    };
+    Some(order.record(&BareJid::stored(receiver).ok()?))
+}
+
 /// Collects records into batches, and limits those that wait for the store.
 struct Batches<'a> {
     storage: &'a dyn Storage,
@@ -202,11 +222,11 @@ impl Batches<'_> {
         self.bytes += owner.len() + value.len();
         self.writes.push(match position {
             Position::Document => Write::Put(key, value.to_vec()),
-            Position::Field(field) => {
+            Position::Field(field) => as_order(name, field, value).unwrap_or_else(|| {
                 let (field, value) =
                     with_digest(name, field, value).unwrap_or_else(|| (field.to_owned(), value.to_vec()));
                 Write::SetField(key, field, value)
-            }
+            }),
             Position::Entry(id) => Write::Append(key, id, value.to_vec()),
         });
         if self.writes.len() >= BATCH_WRITES_MAX || self.bytes >= BATCH_BYTES_MAX {

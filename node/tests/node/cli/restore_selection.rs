@@ -10,8 +10,8 @@ use muster_dev::postgres::Postgres;
 use muster_kit::client::Client;
 use muster_kit::poll_until;
 use muster_proto::accounts::LOCK;
+use muster_proto::accounts::ORDERS;
 use muster_proto::accounts::records::{DASHBOARD_SESSIONS, TOTP};
-use muster_proto::accounts::restored_contacts::RESTORED_CONTACTS;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::hooks::FEATURES;
 use muster_proto::invitations::INVITATIONS;
@@ -364,7 +364,7 @@ fn contacts_work_again_on_both_sides_unless_they_have_decided_otherwise() {
     remote.say(&(romeo_says("subscribed") + &romeo_says("subscribe")));
     wait_until(romeo_is_subscribed);
     server.await_subscriptions(JULIET, NURSE);
-    wait_until(|| server.read(RESTORED_CONTACTS.count("capulet.lit")) == 0);
+    wait_until(|| server.read(ORDERS.count("capulet.lit")) == 0);
 
     let mut juliet = server.enter(JULIET);
     juliet.until(&format!("from='{NURSE}/phone'"));

@@ -94,7 +94,7 @@ fn change_password(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<
             return step
                 .refuse(&iq, Condition::NotAuthorized.text("Your session has ended. Please log in again."));
         }
-        let operation = Operation::SetPassword(Box::new(credentials), by);
+        let operation = Operation::SetPassword { new: Box::new(credentials), by, expected: None };
         step.operate(session.address.clone(), operation, move |_, outcome, step| match outcome {
             // The client must know that the new password is stored.
             Ok(()) | Err(AccountError::Unconfirmed) => step.route(iq.result(None)),

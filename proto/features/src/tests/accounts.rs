@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use jid::BareJid;
-use muster_proto::accounts::REVOCATIONS;
 use muster_proto::accounts::*;
 use muster_proto::groups::{self, Group, GroupId, Role};
 use muster_proto::invitations::{Invitation, Token};
@@ -14,7 +13,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::runtime_settings::SETTINGS;
 use muster_proto::sasl::{Credentials, External, Source};
-use muster_proto::store::Write;
+use muster_proto::store::{Store, Write};
 use muster_proto::upload::Upload;
 
 use crate::testing::accounts::finish;
@@ -109,7 +108,7 @@ fn a_creation_that_a_new_password_follows_at_once_is_not_refused() {
     while finish(host.exists(&juliet)).unwrap().is_none() {
         assert!(creation.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
-    finish(Operation::SetPassword(keys("two"), None).run(&host, &juliet)).unwrap();
+    finish(Operation::reset_password(keys("two")).run(&host, &juliet)).unwrap();
     let error = muster_proto::stanza::StanzaError::from(finish(creation).unwrap_err());
     assert_eq!(error.condition, muster_proto::machine::unknown_outcome().condition);
 }
@@ -154,7 +153,7 @@ fn a_new_password_restores_no_removed_or_disabled_account() {
             let mut world = crate::testing::new_world();
             world.account(JULIET);
             let (host, juliet) = (world.host(), jid(JULIET));
-            let change = Operation::SetPassword(keys("new"), None).run(&host, &juliet);
+            let change = Operation::reset_password(keys("new")).run(&host, &juliet);
             assert_eq!(race(delay, operation.run(&host, &juliet), change)[0], Ok(()));
             assert!(stored(&world).is_none_or(|stored| stored.disabled));
         }
@@ -174,7 +173,7 @@ fn device(world: &mut World, name: &str) -> Client {
 fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() {
     let one =
         Operation::RevokeDevice { client: "c".into(), device: "phone".into(), credential: String::new() };
-    let cases = [(Operation::SetPassword(keys("new"), None), 0), (Operation::RevokeAccess, 0), (one, 2)];
+    let cases = [(Operation::reset_password(keys("new")), 0), (Operation::RevokeAccess, 0), (one, 2)];
     for ((operation, kept), is_overloaded) in cases.iter().flat_map(|case| [(case, false), (case, true)]) {
         let mut world = crate::testing::new_world();
         let [phone, desk] = ["phone", "desk"].map(|name| device(&mut world, name));
@@ -186,8 +185,29 @@ fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() 
         }
         assert!(world.ended(phone).is_some() && traces(&world, "phone").is_empty(), "{operation:?}");
         assert_eq!((world.ended(desk).is_none(), traces(&world, "desk").len()), (*kept > 0, *kept));
-        assert!(!world.store.has(REVOCATIONS.name, "capulet.lit"));
+        assert!(!world.store.has(ORDERS.name, "capulet.lit"));
     }
+}
+
+#[test]
+fn damaged_orders_are_obeyed_and_only_the_named_device_loses_its_access() {
+    let mut world = crate::testing::new_world();
+    let [phone, desk] = ["phone", "desk"].map(|name| device(&mut world, name));
+    let juliet = jid(JULIET);
+    let damaged = |order: PendingOrder| {
+        let Write::SetField(key, field, _) = order.record(&juliet) else { panic!("{order:?} has no field") };
+        Write::SetField(key, field, b"{".to_vec())
+    };
+    let revocation = Revocation { device: Some("phone".into()), ..Revocation::default() };
+    let orders = [PendingOrder::Revoke(revocation), PendingOrder::CheckState(StateChange(7))];
+    finish(world.host().write(orders.map(damaged).into())).unwrap();
+    let is_waiting =
+        |world: &mut World, account| finish(has_access_order(&jid(account)).read(&world.host())).unwrap();
+    assert!(is_waiting(&mut world, JULIET) && !is_waiting(&mut world, "nurse@capulet.lit"));
+
+    finish(resume(&world.host(), "capulet.lit")).unwrap();
+    assert!(world.ended(phone).is_some() && world.ended(desk).is_none());
+    assert!(!is_waiting(&mut world, JULIET));
 }
 
 #[test]
@@ -201,11 +221,11 @@ fn disabling_ends_the_sessions_and_erases_nothing_also_after_a_refused_order() {
             let mut host = world.host();
             host.is_overloaded = is_overloaded;
             finish(operation.run(&host, &jid(JULIET))).unwrap();
-            assert_eq!(world.store.has(STATE_CHANGES.name, "capulet.lit"), is_overloaded);
+            assert_eq!(world.store.has(ORDERS.name, "capulet.lit"), is_overloaded);
             finish(resume(&world.host(), "capulet.lit")).unwrap();
 
             assert!(world.ended(phone).is_some() && traces(&world, "phone").len() == 2);
-            assert!(!world.store.has(STATE_CHANGES.name, "capulet.lit"));
+            assert!(!world.store.has(ORDERS.name, "capulet.lit"));
 
             // The message loads the session entity from the store.
             assert!(world.session(JULIET).is_none());
@@ -307,7 +327,7 @@ fn a_removed_account_leaves_nothing_and_its_successor_has_another_occupant_id() 
     world.operate(&jid(JULIET), Operation::Create(keys("new"))).unwrap();
     let new = occupant_id(&mut world);
     assert_ne!(new, old);
-    world.operate(&jid(JULIET), Operation::SetPassword(keys("newer"), None)).unwrap();
+    world.operate(&jid(JULIET), Operation::reset_password(keys("newer"))).unwrap();
     assert_eq!(occupant_id(&mut world), new);
 }
 

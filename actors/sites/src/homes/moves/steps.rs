@@ -10,7 +10,7 @@ use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::sabotage;
 use muster_backoff::Backoff;
 use muster_cluster::{Slot, simulation};
-use muster_proto::accounts::{REVOCATIONS, STATE_CHANGES};
+use muster_proto::accounts::has_access_order;
 use muster_proto::machine::Order;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
@@ -19,7 +19,6 @@ use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::FieldRange;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -261,11 +260,7 @@ impl Homes {
             self.drain_logs(entry).await?;
         }
         // A session confirms a revocation or a change of state in the store of its own site.
-        let (address, domain) = (entry.address.as_str(), entry.address.domain().as_str());
-        let range = FieldRange { prefix: address.to_owned(), after: String::new(), limit: 64 };
-        let mut names = REVOCATIONS.names(domain, range.clone()).read(&*self.storage).await?;
-        names.extend(STATE_CHANGES.names(domain, range).read(&*self.storage).await?);
-        match names.iter().any(|name| name.split('/').next() == Some(address)) {
+        match has_access_order(&entry.address).read(&*self.storage).await? {
             true => {
                 Err(HomeError::busy("The sessions of the account must first confirm a change of access."))
             }

@@ -9,8 +9,10 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_proto::accounts::files::UPLOADS;
 use muster_proto::accounts::records::TOTP;
-use muster_proto::accounts::restored_contacts::{RESTORED_CONTACTS, RestoredContact, awaiting_contact};
-use muster_proto::accounts::{AccountEnvironment, AccountError, Change, mirror, references};
+use muster_proto::accounts::restored_contacts::{RestoredContact, awaiting_contact};
+use muster_proto::accounts::{
+    AccountEnvironment, AccountError, Change, ORDERS, PendingOrder, mirror, references,
+};
 use muster_proto::archive::{ARCHIVE, DAY, HISTORY};
 use muster_proto::hooks::{FEATURES, State, States};
 use muster_proto::options::HostKind;
@@ -154,7 +156,7 @@ impl AddressRestore<'_> {
         let missing = async |table: &'static Table| self.missing(table, saved.all(owner, table)?).await;
 
         // A contact of an existing account has removed its item itself.
-        let contacts = if self.is_new { saved.all(owner, RESTORED_CONTACTS.table)? } else { vec![] };
+        let contacts = if self.is_new { saved.all(owner, ORDERS.table)? } else { vec![] };
 
         let mut state_rows = self.restore.saved_state_rows(self.address)?;
         state_rows.retain(|row| row.field.split('\n').next() != Some(Nodes::NAME));
@@ -259,7 +261,8 @@ impl AddressRestore<'_> {
         let returns_too = |contact: &BareJid| restore.returning.contains(contact);
         let record = |receiver: &BareJid, item: Item| {
             let receiver_generation = restore.holders.generation(receiver);
-            RestoredContact { account: address.clone(), receiver_generation, item }.write(receiver)
+            let contact = RestoredContact { account: address.clone(), receiver_generation, item };
+            PendingOrder::RestoreContact(contact).record(receiver)
         };
 
         let (mut items, mut has_request) = (vec![], false);
@@ -275,7 +278,7 @@ impl AddressRestore<'_> {
         if has_request || !records.is_empty() {
             self.write(vec![record(address, Item::default())]).await?;
         }
-        self.write_counted(RESTORED_CONTACTS.table, records).await?;
+        self.write_counted(ORDERS.table, records).await?;
         self.write_counted(ROSTER.table, items).await
     }
 

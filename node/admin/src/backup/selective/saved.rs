@@ -10,8 +10,8 @@ use std::path::Path;
 
 use jid::BareJid;
 use muster_actors::storage::{Position, Record};
+use muster_proto::accounts::ORDERS;
 use muster_proto::accounts::files::UPLOADS;
-use muster_proto::accounts::restored_contacts::RESTORED_CONTACTS;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::domains::DOMAINS;
 use muster_proto::groups::GROUP_MEMBERS;
@@ -138,7 +138,7 @@ struct Extent {
 
 /// The chosen records, by the address, the domain or the group that they belong to.
 ///
-/// An address also has its fields in the lists of its domain. Its rows of [`RESTORED_CONTACTS`] are its items in the rosters of
+/// An address also has its fields in the lists of its domain. Its rows of [`ORDERS`] are its items in the rosters of
 /// other accounts, by the owner of the roster.
 pub(super) struct SavedRecords {
     file: File,
@@ -251,7 +251,7 @@ impl Spool<'_> {
             self.add(field, table, (field, id), record.value)?;
         }
         if table.name == ROSTER.name && scope.has_address(field) {
-            self.add(field, RESTORED_CONTACTS.table, (record.owner, id), record.value)?;
+            self.add(field, ORDERS.table, (record.owner, id), record.value)?;
         }
         Ok(is_own)
     }

@@ -123,8 +123,8 @@ impl<M: Responder> Command<M> for ChangePassword {
             if sid.zip(session.account()).is_some_and(|(sid, session)| session.resource(sid).is_none()) {
                 return call.fail("Your session has ended. Please log in again.", step);
             }
-            let operation =
-                Operation::SetPassword(Box::new(credentials), sid.filter(|_| *session.address() == address));
+            let by = sid.filter(|_| *session.address() == address);
+            let operation = Operation::SetPassword { new: Box::new(credentials), by, expected: None };
             sequence::run(operation, vec![address], "The password was changed.", call, step);
         });
         Ok(())

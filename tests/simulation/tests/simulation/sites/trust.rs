@@ -32,7 +32,7 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
             let host = system.accounts();
             for victim in [ADMIN, "nurse"].map(|name| BareJid::new(&account(name)).unwrap()) {
                 for operation in [
-                    Operation::SetPassword(Box::default(), None),
+                    Operation::reset_password(Box::default()),
                     Operation::Remove,
                     Operation::RevokeRights,
                     Operation::Configure("admins".into(), None, Box::default()),
