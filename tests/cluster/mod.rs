@@ -16,6 +16,8 @@ mod leaving;
 mod lists;
 #[cfg(feature = "real-nodes")]
 mod one_file;
+#[cfg(feature = "real-nodes")]
+mod orders;
 mod push;
 #[cfg(feature = "real-nodes")]
 mod site_administration;
@@ -23,6 +25,8 @@ mod site_administration;
 mod site_membership;
 #[cfg(feature = "real-nodes")]
 mod site_moves;
+#[cfg(feature = "real-nodes")]
+mod site_suspension;
 #[cfg(feature = "real-nodes")]
 mod slow_reader;
 #[cfg(feature = "real-nodes")]
