@@ -39,6 +39,15 @@ impl TopCounts {
         self.total += other.total;
     }
 
+    /// Replaces each name, or removes it for `None`. The counts of equal new names are added.
+    pub fn rename(&mut self, new_name: impl Fn(&str) -> Option<String>) {
+        for (name, count) in std::mem::take(&mut self.counts) {
+            if let Some(name) = new_name(&name) {
+                *self.counts.entry(name).or_default() += count;
+            }
+        }
+    }
+
     /// Keeps the 200 largest counts at most. The error grows by the largest removed count.
     pub fn truncate(&mut self) {
         let mut counts = Vec::from_iter(self.counts.values().copied());
@@ -76,6 +85,11 @@ impl TopLists<TopCounts> {
         self.rooms.add(&other.rooms);
         self.domains.add(&other.domains);
         self.addresses.add(&other.addresses);
+    }
+
+    /// [`TopCounts::rename`] for each list.
+    pub fn rename(&mut self, new_name: impl Fn(&str) -> Option<String>) {
+        self.each_mut().into_iter().for_each(|list| list.rename(&new_name));
     }
 
     /// [`TopCounts::truncate`] for each list.

@@ -77,8 +77,8 @@ macro_rules! requests {
 requests! {
     "events": Events -> Vec<member_events::Event> = |node| Ok(node.admin.events.all());
     "traffic": Traffic -> traffic::NodeTraffic = |node| Ok(node.admin.traffic.last_hour());
-    "top" READ: Top(minutes: usize, since: muster_proto::machine::Timestamp) -> super::top::NodeTop =
-        |node| Ok(node.admin.top.read(&node.system, minutes, since));
+    "top" READ: Top(minutes: usize, tenants: Option<Vec<super::usage::Tenant>>) -> super::top::NodeTop =
+        |node| Ok(node.admin.top.read(&node.system, &node.domains, minutes, tenants.as_deref()));
     "health" READ: Health -> health::NodeHealth =
         |node| Ok(health::of_node(&node.system, &node.config, &node.certificates, &node.domains));
     "settings": Settings -> settings::NodeSettings = |node| Ok(settings::of_node(&node.config));
@@ -123,6 +123,7 @@ requests! {
         let is_read = node.domains.refresh().await.is_ok();
         node.domains.close_sessions(&node.system);
         node.admin.usage.collect(&node.system, &node.domains);
+        node.admin.top.collect(&node.system, &node.domains);
         Ok(is_read)
     };
     /// The node measures the archives and files of some addresses of a domain.

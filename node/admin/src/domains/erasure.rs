@@ -160,6 +160,10 @@ impl Erasure<'_> {
             writes.retain(|write| is_primary || !copy::is_copied(write.key().collection));
             self.write(writes).await?;
         }
+        // Each node assigns the last counts of the domain to this tenant, before the name can have another holder.
+        if !self.admin.notify().await {
+            return Err(unfinished("a node has not confirmed the erasure"));
+        }
         if !host.options().sites.is_enabled() {
             return self.remove_record().await;
         }

@@ -44,7 +44,7 @@ table! {
 }
 
 /// A domain between its addition and its removal. A later domain with the same name is another tenant.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tenant {
     domain: String,
     /// The time of the addition, in milliseconds since 1970. It is 0 for a domain of the configuration file.
@@ -58,8 +58,8 @@ impl Tenant {
         Some(Self { domain: name.to_owned(), added })
     }
 
-    /// The name of the tenant in the store.
-    fn id(&self) -> String {
+    /// The name of the tenant in the store, and in the counts of [`crate::top`].
+    pub(crate) fn id(&self) -> String {
         format!("{}/{}", self.domain, self.added)
     }
 

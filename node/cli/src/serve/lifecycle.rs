@@ -189,7 +189,7 @@ async fn start_tasks(
     muster_admin::domains::erasure::start(system, shared.stored_domains.clone());
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
     muster_admin::traffic::sample(&shared.tasks, shared.admin.clone());
-    muster_admin::top::start(system.clone(), shared.admin.clone());
+    muster_admin::top::start(system.clone(), shared.admin.clone(), shared.stored_domains.clone());
     usage_recorder(system, config, shared).start();
     muster_admin::member_events::watch_members(system.clone(), shared.admin.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use actix_web::web::{Data, Json, Query, ReqData};
 use muster_actors::diagnostics::{TopCounts, TopLists};
 use muster_proto::authorization::Target;
-use muster_proto::machine::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -17,6 +16,7 @@ use super::error::ApiError;
 use crate::state::Shared;
 use muster_admin::rpc;
 use muster_admin::top::{MINUTES_MAX, NodeTop};
+use muster_admin::usage::Tenant;
 
 /// The default period.
 const MINUTES: usize = 5;
@@ -78,17 +78,11 @@ struct TopEntry {
 /// Merges the answers of the nodes for one caller.
 struct Merge<'a> {
     answers: &'a [(String, NodeTop)],
-    caller: &'a Caller,
     sees_all: bool,
     limit: usize,
 }
 
 impl Merge<'_> {
-    fn is_visible(&self, name: &str) -> bool {
-        let host = name.split_once('@').map_or(name, |(_, host)| host);
-        self.sees_all || self.caller.may(Target::Domain(host))
-    }
-
     fn list(&self, unit: &'static str, select: fn(&TopLists<TopCounts>) -> &TopCounts) -> TopList {
         let mut by_name = BTreeMap::<&str, TopEntry>::new();
         let mut error_max = 0;
@@ -99,7 +93,7 @@ impl Merge<'_> {
             error_max += counts.error_max;
             total += counts.total;
 
-            for (name, count) in counts.counts.iter().filter(|(name, _)| self.is_visible(name)) {
+            for (name, count) in &counts.counts {
                 let new = || TopEntry { name: name.clone(), ..TopEntry::default() };
                 let entry = by_name.entry(name).or_insert_with(new);
                 entry.count += count;
@@ -121,10 +115,13 @@ fn in_range(name: &str, value: usize, max: usize) -> Result<usize, ApiError> {
     (1..=max).contains(&value).then_some(value).ok_or_else(refusal)
 }
 
-/// When the newest domain of a tenant was added. Earlier counts can belong to a former holder of its name.
-fn start_of_tenancy(caller: &Caller, shared: &Shared) -> Timestamp {
-    let records = caller.permitted().filter_map(|domain| shared.stored_domains.record(&domain.name));
-    Timestamp(records.map(|record| record.created).max().unwrap_or(0))
+/// The present holders of the caller's domains.
+fn tenants_of(caller: &Caller, shared: &Shared) -> Vec<Tenant> {
+    let options = shared.options();
+    caller
+        .permitted()
+        .filter_map(|domain| Tenant::of(&domain.name, &options, &shared.stored_domains))
+        .collect()
 }
 
 pub(super) async fn show(
@@ -136,8 +133,8 @@ pub(super) async fn show(
     let limit = in_range("limit", query.limit.unwrap_or(ENTRIES), ENTRIES_MAX)?;
 
     let sees_all = caller.may(Target::Cluster);
-    let since = if sees_all { Timestamp(0) } else { start_of_tenancy(&caller, &shared) };
-    let (mut answers, mut unanswered) = ask_nodes(&shared, &rpc::Top(minutes, since)).await?;
+    let tenants = (!sees_all).then(|| tenants_of(&caller, &shared));
+    let (mut answers, mut unanswered) = ask_nodes(&shared, &rpc::Top(minutes, tenants)).await?;
     if let Some(wanted) = &query.node {
         answers.retain(|(node, _)| node == wanted);
         unanswered.retain(|node| node == wanted);
@@ -146,7 +143,7 @@ pub(super) async fn show(
         }
     }
 
-    let merge = Merge { answers: &answers, caller: &caller, sees_all, limit };
+    let merge = Merge { answers: &answers, sees_all, limit };
     Ok(Json(Top {
         seconds: answers.iter().map(|(_, answer)| answer.period.as_secs()).max().unwrap_or(0),
         accounts: merge.list("stanzas", |lists| &lists.accounts),

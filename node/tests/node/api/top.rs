@@ -1,8 +1,6 @@
 //! The lists of the accounts, rooms, domains and IP addresses that cause the most stanzas.
 
-use std::cell::RefCell;
-
-use muster_kit::{poll_until, wait_until};
+use muster_kit::wait_until;
 
 use super::diagnostics::{Cluster, message};
 use super::*;
@@ -130,17 +128,23 @@ fn the_next_holder_of_a_name_does_not_see_the_former_tenant() {
     wait_until(|| {
         api.call("GET", "/domains/a.test", &[("authorization", &api.token)], &Value::Null).0 == 404
     });
-    let next = RefCell::new(add_tenant(NEXT));
+    send_all(&mut add_tenant(NEXT), "");
     let token = api.tenant_token("next", &["read"], "a.test");
 
-    let read_as_tenant = || {
-        send_all(&mut next.borrow_mut(), "");
-        let top = api.send(&token, &format!("GET {TOP}")).1;
-        assert!(!top.to_string().contains(FORMER), "{top}");
-        top
+    // Both holders have sent one stanza, in the same window.
+    let check = || {
+        let own = api.send(&token, &format!("GET {TOP}")).1;
+        assert_eq!(names(&own["accounts"]), [NEXT]);
+        assert_eq!(own["domains"]["entries"][0]["count"], 1, "{own}");
+
+        let all = api.top("");
+        assert_eq!(names(&all["accounts"]), [FORMER, NEXT]);
+        assert_eq!(all["domains"]["entries"][0]["count"], 2, "{all}");
     };
-    read_as_tenant();
+    check();
+
+    let tasks = api.running.as_ref().unwrap().system().unwrap().tasks().clone();
     api.hasten("top");
-    poll_until("the next window", read_as_tenant, |top| names(&top["accounts"]) == [NEXT]);
-    assert!(names(&api.top("minutes=10")["accounts"]).contains(&FORMER));
+    wait_until(|| tasks.status().iter().any(|it| it.name == "top" && it.panics == 1 && it.failing == 0));
+    check();
 }
