@@ -95,12 +95,13 @@ tests:
     interval: 1m
     input_series:
       - { series: 'muster_task_failing{job="muster", instance="a", task="groups"}', values: 0x9 1x60 }
+      - { series: 'muster_task_overdue{job="muster", instance="a", task="retention"}', values: 0x9 1x60 }
       - { series: 'muster_task_panics_total{job="muster", instance="a", task="acme"}', values: 0x9 1x60 }
       - { series: 'muster_task_failing{job="muster", instance="b", task="groups"}', values: 0x9 1x5 0x55 }
     promql_expr_test:
       - { eval_time: 24m, expr: 'count by (instance) (ALERTS{alertname="MusterTaskFailing", alertstate="firing"})', exp_samples: [] }
       - { eval_time: 26m, expr: 'count by (instance) (ALERTS{alertname="MusterTaskFailing", alertstate="firing"})',
-          exp_samples: [{ labels: '{instance="a"}', value: 2 }] }
+          exp_samples: [{ labels: '{instance="a"}', value: 3 }] }
 
   - name: MusterPoisonMessages
     interval: 1m

@@ -68,12 +68,12 @@ groups:
           description: This is a bug. The node has restored the last committed state. Report the panic with the surrounding log lines.
 
       - alert: MusterTaskFailing
-        expr: muster_task_failing > 0 or increase(muster_task_panics_total[30m]) > 0
+        expr: muster_task_failing > 0 or muster_task_overdue > 0 or increase(muster_task_panics_total[30m]) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: The background task {{ $labels.task }} keeps failing or has panicked on the node {{ $labels.instance }}.
-          description: The node repeats the task. The page Health of the dashboard has its last error. See "Background tasks" in docs/operations.md.
+          summary: The background task {{ $labels.task }} keeps failing, is overdue or has panicked on the node {{ $labels.instance }}.
+          description: The node repeats a failed task. The page Health of the dashboard has its state and its last error. See "Background tasks" in docs/operations.md.
 
       - alert: MusterPoisonMessages
         expr: increase(muster_poison_refused_total[15m]) > 0

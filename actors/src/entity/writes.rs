@@ -32,6 +32,8 @@ use crate::storage::{Batch, Pending, Retry};
 
 /// The pauses before a failed write is repeated.
 const RETRY: Backoff = Backoff::millis(250, 10_000);
+/// A rejected write is reported as a fault from this number of failures on, because a single rejection can be transient.
+const FAILURES_FOR_REPORT: u32 = 3;
 
 /// The writes of an entity that the store has not confirmed, in order.
 pub(super) struct AcceptedWrites<M: EntityKind> {
@@ -302,6 +304,11 @@ impl<M: EntityKind> EntityActor<M> {
                 accepted.pause = Some(Box::pin(sleep(RETRY.pause(accepted.failures, simulation::random()))));
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
+                // Work such as the trim of an archive has no sender who would get an error.
+                if accepted.is_rejected && accepted.failures >= FAILURES_FOR_REPORT {
+                    let table = first.writes.first().map_or("", |write| write.key().collection);
+                    RefusalCause::RejectedWrite.report(table);
+                }
                 if accepted.failures == 1 && accepted.is_rejected && !crate::storage::has_outage() {
                     let jid = self.context.redacted(&self.address);
                     tracing::warn!(%jid, %error, "the store has rejected a write; it is repeated");

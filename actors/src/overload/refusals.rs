@@ -16,7 +16,7 @@ const SUBJECTS_MAX: usize = 16;
 static REPORTS: Mutex<BTreeMap<RefusalCause, BTreeMap<String, Instant>>> = Mutex::new(BTreeMap::new());
 
 muster_metrics::declare! {
-    Counter muster_delivery_faults_total(cause = ["filter", "journal", "store", "memory", "overload", "site"]):
+    Counter muster_delivery_faults_total(cause = ["filter", "journal", "store", "rejected-write", "memory", "overload", "site"]):
         "Observations of a fault that refuses messages, by cause.";
 }
 
@@ -29,6 +29,8 @@ pub enum RefusalCause {
     EventQueue,
     /// The store does not take writes fast enough.
     Store,
+    /// The store keeps answering a write of an entity with an error. The entity takes no stanzas meanwhile.
+    RejectedWrite,
     /// A domain has used its quota of memory.
     Memory,
     /// An entity cannot take inputs.
@@ -38,9 +40,10 @@ pub enum RefusalCause {
 }
 
 impl RefusalCause {
-    /// Records that the fault exists now. `subject` names the filter, journal, domain or site.
+    /// Records that the fault exists now. `subject` names the filter, journal, table, domain or site.
     pub fn report(self, subject: &str) {
-        let label = ["filter", "journal", "store", "memory", "overload", "site"][self as usize];
+        let label =
+            ["filter", "journal", "store", "rejected-write", "memory", "overload", "site"][self as usize];
         muster_delivery_faults_total(label).increment(1);
         let (mut reports, now) = (REPORTS.lock(), Instant::now());
         let subjects = reports.entry(self).or_default();

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::account_providers::AccountProviders;
 use crate::requests::Request;
-use crate::tasks::Next;
+use crate::tasks::{Next, report_progress};
 
 use crate::system::System;
 
@@ -107,6 +107,7 @@ impl System {
                     due.borrow_mut().insert(list);
                     sleep(RETRY_DELAY).await;
                 }
+                report_progress();
             }
             outcome
         });

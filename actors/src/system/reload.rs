@@ -24,7 +24,7 @@ use crate::delivery::completion::DeliveryContext;
 use crate::kinds::EntityKind;
 use crate::message::call::Call;
 use crate::requests::Request;
-use crate::tasks::Next;
+use crate::tasks::{Next, report_progress};
 
 /// The interval at which a node looks for a loss.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -145,6 +145,7 @@ async fn reload_all<M: EntityKind>(context: &Arc<NodeContext>) {
     context.kinds.of::<M>().forget_sleeping_in(|_| true);
     for some in addresses.chunks(ENTITIES_AT_ONCE) {
         join_all(some.iter().map(|address| reload::<M>(context, address))).await;
+        report_progress();
     }
 }
 

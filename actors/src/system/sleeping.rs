@@ -21,7 +21,7 @@ use super::System;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::router::entity_requests::until_safe;
-use crate::tasks::Next;
+use crate::tasks::{Next, report_progress};
 
 /// The interval at which a node looks for due slots. That needs no query.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -119,6 +119,7 @@ async fn index_old_entries(context: &NodeContext) -> Result<(), StoreError> {
             Store::write(store, accounts.iter().map(|it| sleeping::index_write(it, true)).collect()).await?;
             Store::write(store, accounts.iter().map(|it| UNINDEXED.remove(&domain.name, it)).collect())
                 .await?;
+            report_progress();
         }
     }
     Ok(())
@@ -159,6 +160,7 @@ async fn check_partition(
         }
         route_and_wait(context, stanzas, announced).await;
         sleep(pause).await;
+        report_progress();
     }
     (last.epoch, last.slots) = (epoch, own);
     Ok(())

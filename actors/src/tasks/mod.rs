@@ -3,6 +3,7 @@
 //! A task runs on the thread that starts it. Actix's supervisor does not fit, because it restarts no actor that has panicked.
 
 mod follow;
+mod overdue;
 mod singleton;
 mod status;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::{sleep, timeout};
 
 pub use follow::{Changes, Refresher};
+pub use overdue::report_progress;
 pub use singleton::{Assignment, Assignments, OnOwner, Singleton};
 pub use status::TaskStatus;
 use status::{Instance, Record};
@@ -71,6 +73,8 @@ struct Shared {
 
 impl Tasks {
     /// Runs a step now, and again after each pause. The closure keeps its state after an error or a panic.
+    ///
+    /// A step that can take more than some minutes calls [`report_progress`]. Otherwise it is reported as overdue.
     pub fn every(
         &self,
         name: &'static str,
@@ -153,6 +157,7 @@ impl Tasks {
     ) {
         let (tasks, mut instance) = (self.clone(), self.register(name, false));
         actix_rt::spawn(async move {
+            let record = instance.record.clone();
             let mut pause = None;
             loop {
                 let pause_and_step = async {
@@ -161,13 +166,16 @@ impl Tasks {
                         Some(Duration::ZERO) => tokio::task::yield_now().await,
                         Some(pause) => _ = timeout(pause, wake.notified()).await,
                     }
-                    if tasks.is_stopped() { Ok(Next::End) } else { step.run().await }
+                    if tasks.is_stopped() {
+                        return Ok(Next::End);
+                    }
+                    overdue::watch(&record, interval, step.run()).await
                 };
                 let failures = instance.failures;
                 pause = Some(match instance.catch_panic(pause_and_step).await {
                     None => RESTART.pause(failures, simulation::random()),
                     Some(Err(error)) => {
-                        instance.log_error(&error.to_string());
+                        instance.report_error(&error.to_string());
                         instance.record_error(error.to_string());
                         Backoff { max: interval, ..RESTART }.pause(failures, simulation::random())
                     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
+use super::overdue::wait_for_turn;
 use super::{Next, Outcome, Tasks};
 
 /// The interval at which a task of [`OnOwner::every`] checks whether its node has become the owner.
@@ -99,7 +100,8 @@ impl OnOwner {
                 let (mut step, owns, turn) = (start(assignment.clone()), owns.clone(), turn.clone());
                 let wake = assignment.wake.clone();
                 let step = async move || {
-                    let _turn = if task.takes_turns { Some(turn.acquire().await?) } else { None };
+                    let _turn =
+                        if task.takes_turns { Some(wait_for_turn(turn.acquire()).await?) } else { None };
                     if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
                         return Ok(Next::End);
                     }

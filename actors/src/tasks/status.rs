@@ -12,11 +12,12 @@ use utoipa::ToSchema;
 
 use crate::runtime::clock::now;
 
-/// The log has a warning when a task has failed so many times in a row.
+/// The log and Health have a warning when a task has failed so many times in a row.
 const FAILURES_FOR_WARNING: u32 = 5;
 
 muster_metrics::declare! {
     Gauge muster_task_failing(task): "Instances of a background task whose last step has failed.";
+    Gauge muster_task_overdue(task): "Instances of a background task whose running step has made no progress for too long.";
     Gauge muster_task_last_success_seconds(task): "Time of the last successful step of a background task, since 1970.";
     Counter muster_task_errors_total(task): "Steps of a background task that have returned an error.";
     Counter muster_task_panics_total(task): "Panics of a background task.";
@@ -35,6 +36,10 @@ pub struct TaskStatus {
     pub failing: u32,
     /// The time since which `failing` is above zero.
     pub failing_since: Option<u64>,
+    /// Whether an instance has returned five errors in a row that no outage of the store explains. It ends when `failing` is zero.
+    pub keeps_failing: bool,
+    /// The number of instances whose running step has made no progress for 15 minutes, or for the task's interval if that is longer.
+    pub overdue: u32,
     /// The number of panics since the start of the node.
     pub panics: u64,
     /// The end of the last successful step. A task that waits for input has no steps.
@@ -57,17 +62,39 @@ pub(super) struct Record {
 impl Record {
     pub(super) fn new(name: &'static str, critical: bool) -> Arc<Self> {
         muster_task_failing(name).set(0);
+        muster_task_overdue(name).set(0);
         muster_task_errors_total(name).increment(0);
         muster_task_panics_total(name).increment(0);
         let status = Mutex::new(TaskStatus { name: name.into(), critical, ..TaskStatus::default() });
         let last_success = muster_task_last_success_seconds(name);
         Arc::new(Self { name, status, injected_panic: Notify::new(), last_success })
     }
+
+    /// Counts a step as overdue until the result is dropped.
+    pub(super) fn count_overdue(&self) -> OverdueStep<'_> {
+        tracing::warn!(task = self.name, "a step of a background task is overdue");
+
+        let mut status = self.status.lock();
+        status.overdue += 1;
+        muster_task_overdue(self.name).set(status.overdue);
+        OverdueStep(self)
+    }
+}
+
+/// A step that counts in [`TaskStatus::overdue`].
+pub(super) struct OverdueStep<'a>(&'a Record);
+
+impl Drop for OverdueStep<'_> {
+    fn drop(&mut self) {
+        let mut status = self.0.status.lock();
+        status.overdue -= 1;
+        muster_task_overdue(self.0.name).set(status.overdue);
+    }
 }
 
 /// One running instance of a task.
 pub(super) struct Instance {
-    record: Arc<Record>,
+    pub(super) record: Arc<Record>,
     /// The number of failures since the last success.
     pub(super) failures: u32,
     outage: Outage,
@@ -101,10 +128,13 @@ impl Instance {
         None
     }
 
-    /// Logs an error if it persists, and no outage of the store explains it.
-    pub(super) fn log_error(&self, error: &str) {
-        let (task, persists) = (self.record.name, self.failures >= FAILURES_FOR_WARNING - 1);
-        if persists && !crate::storage::has_outage() && self.outage.begins() {
+    /// Warns in the log and in the status if an error persists, and no outage of the store explains it.
+    pub(super) fn report_error(&self, error: &str) {
+        let task = self.record.name;
+        let keeps_failing = self.failures >= FAILURES_FOR_WARNING - 1 && !crate::storage::has_outage();
+        self.record.status.lock().keeps_failing |= keeps_failing;
+
+        if keeps_failing && self.outage.begins() {
             tracing::warn!(task, error, "a background task keeps failing");
         } else {
             tracing::debug!(task, error, "a background task has failed and will be repeated");
@@ -139,6 +169,7 @@ impl Instance {
             let mut status = self.record.status.lock();
             status.failing -= 1;
             status.failing_since = status.failing_since.filter(|_| status.failing > 0);
+            status.keeps_failing &= status.failing > 0;
             muster_task_failing(self.record.name).set(status.failing);
         }
     }

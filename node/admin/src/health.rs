@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use muster_actors::tasks::TaskStatus;
 use muster_actors::{FailingAppServer, RefusalCause, Status, System};
 use muster_cluster::{Load, Member, MemberStatus, State};
 use muster_proto::push::PushFailure;
-use muster_proto::store::catalogue;
+use muster_proto::store::{StoreError, catalogue};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -20,8 +21,10 @@ use muster_runtime::redaction::known_phrases;
 
 /// The share of used file descriptors that causes a warning, in percent.
 const DESCRIPTORS_WARN: u64 = 80;
-/// A task causes a warning when it has been failing for this number of milliseconds.
+/// A task causes a warning at the latest when it has been failing for this number of milliseconds.
 const TASK_FAILING_WARN: u64 = 5 * 60 * 1_000;
+/// The time for which Health waits for the store. Health must also answer during an outage.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The state that a node reports of itself.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
@@ -156,6 +159,38 @@ fn expiries(config: &Config, certificates: &Certificates) -> Vec<Certificate> {
     all
 }
 
+fn task_warnings(task: &TaskStatus) -> Vec<String> {
+    let name = &task.name;
+    let advice = "see docs/operations.md#background-tasks";
+    let mut warnings = Vec::new();
+
+    let is_old = task.failing_since.is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0);
+    if task.keeps_failing || is_old {
+        let error = task.last_error.as_deref().unwrap_or_default();
+        warnings.push(format!("the task {name} keeps failing ({error}): {advice}"));
+    }
+    if task.overdue > 0 {
+        warnings.push(format!("the task {name} is overdue, because its step makes no progress: {advice}"));
+    }
+    warnings
+}
+
+/// The findings that `read` gets from the store. If the store fails or is slow, one warning says that the state of `subject` is unknown.
+pub(crate) async fn stored_findings(
+    check: Check,
+    subject: &str,
+    read: impl Future<Output = Result<Vec<Finding>, StoreError>>,
+) -> Vec<Finding> {
+    let cause = match tokio::time::timeout(READ_TIME_MAX, read).await {
+        Ok(Ok(findings)) => return findings,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the store has not answered in time".to_owned(),
+    };
+
+    let what = format!("The state of {subject} is unknown, because {cause}.");
+    vec![check.finding(Severity::Warning, what, "Check the store.")]
+}
+
 pub(crate) fn of_node(
     system: &System,
     config: &Config,
@@ -165,14 +200,7 @@ pub(crate) fn of_node(
     let mut warnings = domains.problems();
     warnings.extend(domains.settings.status().warnings());
     let tasks = system.tasks().status();
-    for TaskStatus { name, failing_since, last_error, .. } in &tasks {
-        if failing_since.is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0) {
-            let error = last_error.as_deref().unwrap_or_default();
-            warnings.push(format!(
-                "the task {name} keeps failing ({error}): see docs/operations.md#background-tasks"
-            ));
-        }
-    }
+    warnings.extend(tasks.iter().flat_map(task_warnings));
     if system.has_found_lost_writes() {
         warnings.push(
             "the store has lost acknowledged writes: see docs/storage.md#the-store-goes-back-in-time"
@@ -218,6 +246,9 @@ fn refusal((cause, subject): (RefusalCause, String)) -> Finding {
         RefusalCause::Filter => format!("the filter {subject} is missing, busy or failing"),
         RefusalCause::EventQueue => format!("the queue is full in the {subject}"),
         RefusalCause::Store => "too many writes wait for the store".to_owned(),
+        RefusalCause::RejectedWrite => {
+            format!("the store rejects a write of an account or a room to the table {subject}")
+        }
         RefusalCause::Memory => format!("{subject} exceeds its quota of memory"),
         RefusalCause::Overload => "accounts or rooms are overloaded, or cannot be loaded".to_owned(),
         RefusalCause::Site => format!("the link to the site {subject} is down or full"),

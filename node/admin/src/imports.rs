@@ -6,7 +6,7 @@ use muster_proto::store::{CLUSTER, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::health::{Check, Finding, Severity};
+use super::health::{Check, Finding, Severity, stored_findings};
 
 /// The number of domains that get a warning of their own.
 const WARNINGS_MAX: usize = 20;
@@ -71,13 +71,13 @@ fn status(domain: String, job: &Job, addresses: u64) -> ImportStatus {
     }
 }
 
-/// A warning for each interrupted import or restore. An unavailable store has its own warning.
+/// A warning for each interrupted import or restore.
 pub async fn warnings(system: &System) -> Vec<Finding> {
-    if !system.storage().is_reachable() {
-        return Vec::new();
-    }
+    let read = async { list(system, |_| true).await.map(findings) };
+    stored_findings(Check::Store, "imports and restores", read).await
+}
 
-    let all = list(system, |_| true).await.unwrap_or_default();
+fn findings(all: Vec<ImportStatus>) -> Vec<Finding> {
     let warning = |ImportStatus { domain, kind, addresses, fix, .. }| {
         let what = format!(
             "The {kind} in {domain} was interrupted. Accounts and rooms out of service: {addresses}."

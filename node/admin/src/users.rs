@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use jid::BareJid;
 use muster_actors::run_blocking;
-use muster_actors::tasks::Next;
+use muster_actors::tasks::{Next, report_progress};
 use muster_actors::{AccountService, System, key_derivation};
 use muster_cluster::Epoch;
 use muster_proto::accounts::records;
@@ -363,6 +363,7 @@ pub fn resume_operations(system: System) {
                 next = Next::Retry(RESUME_INTERVAL, format!("{name}: {unfinished}"));
                 failing.push(name);
             }
+            report_progress();
         }
         Ok(next)
     });

@@ -24,16 +24,17 @@ const checks = (findings) => table("Checks", ["Check", "Result", "Details"], Obj
       h("div", { class: level === "skipped" && "soft" }, `${what} ${fix}`))));
 }));
 
-/** A row for each task of each node, the failing ones first. */
+/** A row for each task of each node, the failing and overdue ones first. */
 function tasks(nodes) {
   const all = Object.entries(nodes).flatMap(([node, health]) => (health?.tasks ?? []).map((task) => ({ node, ...task })));
-  all.sort((one, other) => other.failing - one.failing || one.name.localeCompare(other.name));
+  const faults = (task) => task.failing + task.overdue;
+  all.sort((one, other) => faults(other) - faults(one) || one.name.localeCompare(other.name));
   return h("details", { "data-key": "tasks" },
-    h("summary", null, `${plural(all.length, "background task")}, ${all.filter(({ failing }) => failing).length} failing`),
+    h("summary", null, `${plural(all.length, "background task")}, ${all.filter(faults).length} failing`),
     table("Background tasks", ["Task", "State", "Node", "Last success", "Last error"], all.map((task) =>
       h("tr", { "data-key": `${task.name} ${task.node}` },
         h("th", { scope: "row" }, task.name),
-        h("td", { class: `state-cell ${task.failing ? "bad" : ""}` }, task.failing ? "Failing" : task.running ? "Running" : "Complete"),
+        h("td", { class: `state-cell ${faults(task) ? "bad" : ""}` }, task.overdue ? "Overdue" : task.failing ? "Failing" : task.running ? "Running" : "Complete"),
         h("td", null, task.node),
         h("td", null, task.last_success_at && ago(task.last_success_at / 1000)),
         h("td", { class: "wide" }, task.last_error && `${ago(task.last_error_at / 1000)}: ${task.last_error}`)))));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_actors::now;
+use muster_actors::tasks::report_progress;
 use muster_cluster::Epoch;
 use muster_proto::accounts::REMOVALS;
 use muster_proto::invitations::RESERVATIONS;
@@ -40,6 +41,7 @@ impl Homes {
             let mut range = FieldRange { limit: NAMES_PER_PAGE, ..FieldRange::default() };
             while let Some(accounts) = self.providers.next_page(&name, &mut range).await? {
                 self.adopt(accounts, false, false).await?;
+                report_progress();
             }
             for (table, owner) in
                 [(RESERVATIONS.table, &name), (REMOVALS.table, &name), (ROOMS.table, &conference)]
@@ -47,6 +49,7 @@ impl Homes {
                 let mut pages = Map::<BareJid, ()>::new(table, Codec::EMPTY).pages(owner, NAMES_PER_PAGE);
                 while let Some(addresses) = pages.next_names(&*self.storage).await? {
                     self.adopt(addresses, *owner == conference, true).await?;
+                    report_progress();
                 }
             }
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::requests::{Request, SiteSenders};
-use muster_actors::tasks::Next;
+use muster_actors::tasks::{Next, report_progress};
 use muster_proto::accounts;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::Usage;
@@ -142,6 +142,7 @@ impl Homes {
                     if is_lost(&entry) && self.holds_address(&entry.address) {
                         self.forget_lost(&entry.address, entry.record).await?;
                     }
+                    report_progress();
                 }
             }
         }

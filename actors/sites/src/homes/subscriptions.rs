@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_actors::extension::DeliveryContext;
-use muster_actors::tasks::Next;
+use muster_actors::tasks::{Next, report_progress};
 use muster_proto::accounts::references::is_local;
 use muster_proto::session::roster::{REQUESTS, ROSTER};
 use muster_proto::session::subscription::State;
@@ -72,6 +72,7 @@ impl Homes {
                     entries.iter().filter(|it| !it.is_room && it.record.home == self.options.sites.me())
                 {
                     self.compare_contacts(&entry.address, site).await?;
+                    report_progress();
                 }
             }
             self.write_unfenced(vec![SITE_COMPARED.set(CLUSTER, name.as_str(), &generations)]).await?;

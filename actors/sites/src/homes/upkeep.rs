@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use jid::BareJid;
 use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
-use muster_actors::tasks::Next;
+use muster_actors::tasks::{Next, report_progress};
 use muster_proto::accounts;
 use muster_proto::invitations::RESERVATIONS;
 use muster_proto::machine::Timestamp;
@@ -87,6 +87,7 @@ impl Homes {
                 stream::iter(own).map(|check| self.run_check(check)).buffer_unordered(CHECKS_AT_ONCE);
             while let Some(result) = results.next().await {
                 failure = result.err().or(failure);
+                report_progress();
             }
             if checks.last().is_some_and(|Check(due, _)| *due > start) {
                 break;

@@ -38,6 +38,7 @@ use crate::router::entity_requests::until_safe;
 use crate::runtime::clock::local_clocks;
 use crate::runtime::live_options::BorrowedOptions;
 use crate::storage::Storage;
+use crate::tasks::report_progress;
 
 /// Runs operations on accounts. It keeps the options that it has used, so a permanent task takes a new one for each step.
 pub struct AccountService {
@@ -68,6 +69,8 @@ impl AccountService {
     /// Runs a step of planned work, and then pauses if users wait for the nodes or for the store.
     pub async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let (began, outcome) = (Instant::now(), step.await);
+        report_progress();
+
         if let Process::Node(context) = &self.process {
             let pause = pause_after(began.elapsed(), context.overload.users_delay(&*context.storage));
             if !pause.is_zero() {
@@ -133,7 +136,7 @@ impl Store for AccountService {
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.providers.write(writes).await
+        self.providers.write(writes).await.inspect(|()| report_progress())
     }
 }
 

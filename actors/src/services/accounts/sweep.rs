@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{AccountService, Process};
 use crate::context::NodeContext;
 use crate::requests::Request;
+use crate::tasks::report_progress;
 
 /// The number of addresses after which a page has a new position for the case of a failure.
 const CHUNK: usize = 16;
@@ -89,6 +90,7 @@ impl AccountService {
             for some in addresses.chunks(CHUNK) {
                 sweep::visit(self, some, kind).await?;
                 examined = some.last();
+                report_progress();
             }
             Ok(())
         };

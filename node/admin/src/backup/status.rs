@@ -13,13 +13,11 @@ use muster_proto::machine::Timestamp;
 use muster_proto::store::{CLUSTER, StoreError};
 
 use super::history::{BACKUP_RUNS, BackupRun, History};
-use crate::health::{Check, Finding, Severity};
+use crate::health::{Check, Finding, Severity, stored_findings};
 use muster_runtime::settings::StoredSettings;
 
 /// The interval at which a node updates its metrics.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The time for which Health waits for the store. Health must also answer during an outage.
-const READ_TIME_MAX: Duration = Duration::from_secs(2);
 const DAY: Duration = Duration::from_secs(86_400);
 /// The percentage of missing uploads from which Health warns. The store also lists the slots of cancelled uploads, so a few are normal.
 const MISSING_PERCENT_MIN: u64 = 10;
@@ -67,13 +65,12 @@ pub fn watch(system: System, settings: Arc<StoredSettings>) {
 
 /// The warnings for the health page. They come from the store, so they end as soon as a backup is complete.
 pub async fn warnings(system: &System, settings: &StoredSettings) -> Vec<Finding> {
-    let store = system.accounts();
-    let read = tokio::time::timeout(READ_TIME_MAX, BACKUP_RUNS.get(CLUSTER).read(&store)).await;
-    let Ok(Ok(history)) = read else {
-        let what = "The state of the backups is unknown, because the store has not returned their history.";
-        return vec![Check::Backups.finding(Severity::Warning, what, "Check the store.")];
+    let read = async {
+        let history = BACKUP_RUNS.get(CLUSTER).read(&system.accounts()).await?;
+        let days_max = settings.config().admin.backup_days_max;
+        Ok(history.map(|history| findings(&history, days_max)).unwrap_or_default())
     };
-    history.map(|history| findings(&history, settings.config().admin.backup_days_max)).unwrap_or_default()
+    stored_findings(Check::Backups, "the backups", read).await
 }
 
 fn findings(history: &History, days_max: u16) -> Vec<Finding> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
+use futures_util::future::join;
 use jid::Jid;
 use muster_actors::{NodeStatus, RingSample, RingStatus, Status, keep_longest};
 use muster_cluster::{LinkStatus, Load, NodeId, State, TransitionError};
@@ -233,9 +234,13 @@ pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let system = system(&shared)?;
     let nodes = query_all(&system, &rpc::Health).await;
     let mut warnings = health::warnings(&system.status(), &nodes);
-    warnings.extend(muster_admin::imports::warnings(&system).await);
+    let imports = muster_admin::imports::warnings(&system);
+    let backups = muster_admin::backup::status::warnings(&system, &shared.settings);
+    let (imports, backups) = join(imports, backups).await;
+
+    warnings.extend(imports);
     warnings.extend(muster_admin::directories::warnings(&system, &shared.stored_domains).await);
-    warnings.extend(muster_admin::backup::status::warnings(&system, &shared.settings).await);
+    warnings.extend(backups);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_actors::tasks::{Next, Singleton};
+use muster_actors::tasks::{Next, Singleton, report_progress};
 use muster_actors::{AccountService, AccountSource, System};
 use muster_metrics::Outage;
 use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, Outcome, mirror};
@@ -88,6 +88,7 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
                 return Ok(Pass::Complete);
             }
             let found = mirror::read(host, &address).await?.filter(|found| !found.disabled);
+            report_progress();
             if found.and_then(|found| found.external).is_some_and(|known| known.source == source.kind()) {
                 enabled += 1;
                 if !source.has_user(&address).await? {
@@ -108,6 +109,7 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
             continue;
         }
         let outcome = cancel(host, &address).await;
+        report_progress();
         let confirmed = outcome.is_ok();
         audit!(host.options(), None, audit::SERVER, account = %address, confirmed, "disabling of a cancelled customer");
         if let Err(AccountError::Store(error)) = outcome {

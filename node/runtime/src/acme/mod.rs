@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_actors::System;
-use muster_actors::tasks::Next;
+use muster_actors::tasks::{Next, report_progress};
 use muster_proto::store::StoreError;
 
 use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
@@ -81,6 +81,7 @@ impl Renewer {
                 };
                 failure = failure.or(error.as_ref().map(|error| format!("{}: {error}", domain.name)));
                 domain.sync_error.store(error.map(Arc::new));
+                report_progress();
             }
             self.update_stored(&certificates, &mut round).await?;
             let is_complete = domains.all(|domain| domain.issued().is_some());

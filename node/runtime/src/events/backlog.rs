@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_actors::tasks::{Next, Singleton};
+use muster_actors::tasks::{Next, Singleton, report_progress};
 use muster_actors::{RefusalCause, Shares, System};
 use muster_config::Config;
 use muster_proto::events::backlog::{ANSWERS, Backlog, author_of_field, path_of_field};
@@ -116,6 +116,7 @@ async fn measure(system: &System, name: &str, max: u64, is_journal: bool) -> Res
                 let sender = senders.add(&path_of_field(field, &system.options()), 1);
                 sender.authors.extend(author_of_field(field).map(str::to_owned));
             }
+            report_progress();
         }
     }
     Ok(Backlog { waiting, full: full_shares(&senders, max as usize, is_journal) })

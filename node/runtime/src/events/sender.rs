@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, future, stream};
 use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_actors::tasks::{Assignment, Next};
+use muster_actors::tasks::{Assignment, Next, report_progress};
 use muster_backoff::Backoff;
 use muster_cluster::simulation;
 use muster_metrics::Outage;
@@ -185,6 +185,7 @@ impl Sender {
         let takes_batches = self.receiver().batch_size() > 1;
         loop {
             let mut fields = self.fields(&range).await?;
+            report_progress();
             // The next page begins with the next address, because a sequence must begin with the oldest event.
             let last = fields.get(PAGE - 1).and_then(|last| last.rsplit_once(' '));
             let position = last.map(|(address, _)| format!("{address}!"));
@@ -259,6 +260,7 @@ impl Sender {
                     result => self.store_result(&Vec::from_iter(events.drain(..count)), result).await?,
                 }
                 events.retain(|event| !self.blocks(&last, &event.field));
+                report_progress();
             }
             fields = &later[later.partition_point(|field| self.blocks(&chunk[chunk.len() - 1], field))..];
         }

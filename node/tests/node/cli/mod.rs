@@ -6,6 +6,7 @@ mod counters;
 mod derived;
 mod directory;
 mod domains;
+mod failing_tasks;
 mod guides;
 mod import;
 mod init;

@@ -18,7 +18,7 @@ const HEALTHY: &str = "All nodes are ready and report no problem.\n";
 
 impl Scene {
     /// Starts the node as a process, because the nodes inside a test share their metrics.
-    fn start_process(&self) -> Process {
+    pub(super) fn start_process(&self) -> Process {
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
         command.args(["serve", "--config", text(&self.config)]);
         let process = Process::start(command, &self.folder.path().join("log")).unwrap();
@@ -33,7 +33,7 @@ impl Scene {
         response.and_then(|mut it| it.body_mut().read_to_string()).unwrap_or_default()
     }
 
-    fn wait_for_metric(&self, line: &str) {
+    pub(super) fn wait_for_metric(&self, line: &str) {
         poll_until(line, || self.page("/metrics"), |page| page.lines().any(|it| it == line));
     }
 
@@ -50,7 +50,7 @@ impl Scene {
             .collect()
     }
 
-    fn write_to_store(&self, write: store::Write) {
+    pub(super) fn write_to_store(&self, write: store::Write) {
         actix_rt::System::new().block_on(async {
             let store = storage::open(&self.config().storage).await.unwrap();
             store.write(Batch::unfenced(vec![write])).await.unwrap();
