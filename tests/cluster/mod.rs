@@ -27,6 +27,8 @@ mod site_moves;
 mod slow_reader;
 #[cfg(feature = "real-nodes")]
 mod submissions;
+#[cfg(feature = "real-nodes")]
+mod usage;
 
 use muster_tests::setup::gather;
 use muster_tests::{Player, Stage};

@@ -213,8 +213,10 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     (
         "tests",
         &[
+            "muster-admin",
             "muster-cli",
             "muster-config",
+            "muster-runtime",
             "muster-actors",
             "muster-sites",
             "muster-kit",
