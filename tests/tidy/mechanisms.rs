@@ -137,7 +137,7 @@ const SPAWNS: &[(&str, usize)] = &[
     ("actors/src/", 19),
     ("actors/storage/", 3),
     ("node/import/", 1),
-    ("node/admin/src/", 2),
+    ("node/admin/src/", 3),
     ("node/http/src/", 1),
     ("node/routes/src/", 14),
     ("node/runtime/src/", 9),

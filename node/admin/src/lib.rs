@@ -11,6 +11,7 @@ pub mod domains;
 pub mod export;
 pub mod exposure;
 pub mod health;
+pub mod import_requests;
 pub mod imports;
 pub mod invitations;
 pub mod join;

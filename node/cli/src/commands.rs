@@ -84,6 +84,9 @@ pub(super) const PATH_PARAMETERS: &[(&str, &str)] = &[
     ("ip", "The IP address. An IPv6 address stands for its network of 64 bits"),
 ];
 
+const IMPORT_REQUESTED: &str =
+    "The request is stored. `muster import status` shows its state and its report.";
+
 macro_rules! commands {
     ($($(#[doc = $about:literal])* $usage:literal $([$($example:literal),*])? $($key:ident: $value:expr),*;)*) => {
         std::sync::LazyLock::new(|| vec![$(Definition {
@@ -406,9 +409,23 @@ pub(super) static COMMANDS: std::sync::LazyLock<Vec<Definition>> = commands! {
     /// List the last 50 runs of `muster backup`, newest first
     "backup list" [""] call: "GET /backups", list: "backups";
     "restore" ["--verify muster.backup", "muster.backup", "muster.backup --only juliet@example.org --dry-run"];
+    /// Let a node restore accounts, rooms or domains from a backup in the import directory
+    "restore start SOURCE" ["muster.backup --only juliet@example.org --dry-run"] call: "POST /restores", done: IMPORT_REQUESTED;
     "import" ["/var/lib/prosody --dry-run", "/var/lib/prosody --only example.net", "--cancel example.net"];
     /// List the imports and restores that are running or were interrupted
     "import list" [""] call: "GET /imports", list: "imports", columns: "domain kind state percent addresses since fix";
+    /// List the backups and other sources in the import directory
+    "import sources" [""] call: "GET /import-sources", list: "sources";
+    /// Let a node import a source in the import directory. Another node continues if that node dies
+    "import start SOURCE" ["old-server --only example.net --dry-run"] call: "POST /imports", done: IMPORT_REQUESTED;
+    /// Show the latest request for an import, a restore or a cancellation, with its report
+    "import status" [""] call: "GET /import-request", print: Some(super::import_request::print);
+    /// Stop the latest request, or dismiss its result if it has ended
+    "import stop" [""] call: "DELETE /import-request", done: "The request is stopped or dismissed.";
+    /// Let a node give up the import or restore of a domain. A request that works on it is stopped
+    "import cancel DOMAIN" ["example.net"]
+        call: "DELETE /imports/{domain}", ask: "Erase the accounts and rooms that the work on {domain} has added?",
+        done: IMPORT_REQUESTED;
     "export" ["accounts", "accounts.xml --ejabberd"];
 
     /// The state of the cluster, further machines, its credentials, and recovery

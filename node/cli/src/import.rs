@@ -23,7 +23,7 @@ use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
 use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::store::{CLUSTER, Store};
+use muster_proto::store::{CLUSTER, Select, Store};
 use serde_json::json;
 use tokio::sync::mpsc::{self, Receiver};
 
@@ -140,6 +140,10 @@ impl Installation for ConfiguredServer<'_> {
     fn users_delay(&self) -> Duration {
         let mut ask = self.users_delay.borrow_mut();
         ask.get_or_insert_with(|| Box::new(paced_output::users_delay(self.config)))()
+    }
+
+    fn is_run_current(&self) -> Option<Select<bool>> {
+        super::import_request::run().map(muster_admin::import_requests::is_current)
     }
 
     fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {

@@ -23,6 +23,7 @@ mod first_node;
 mod generate;
 mod group;
 mod import;
+mod import_request;
 mod init;
 mod join;
 mod journal;
@@ -174,6 +175,7 @@ pub fn parser() -> clap::Command {
 
 fn dispatch(matches: &ArgMatches) -> Result<(), Failure> {
     output::GlobalOptions::from_arg_matches(matches).map_err(to_failure)?.install();
+    import_request::limit_process()?;
     if let Some((definition, arguments)) = derived::find(matches) {
         if definition.text_only && output::options().json {
             return Err(Failure::Exit(

@@ -28,14 +28,16 @@ muster_proto::with_defaults! {
         pub login_history_days: u16 = 7,
         /// The age in days at which the last complete backup is overdue. 0: no warnings about backups.
         pub backup_days_max: u16 = 2,
+        /// The directory, shared by all nodes, with the sources of the imports and restores that the API starts.
+        pub import_directory: Option<PathBuf>,
         /// The directory of a development cluster, whose nodes the dashboard may kill and start.
         pub cluster_directory: Option<PathBuf>,
     }
 }
 
 impl Admin {
-    pub(super) fn paths(&mut self) -> [&mut Option<PathBuf>; 3] {
-        [&mut self.socket, &mut self.tokens_file, &mut self.cluster_directory]
+    pub(super) fn paths(&mut self) -> [&mut Option<PathBuf>; 4] {
+        [&mut self.socket, &mut self.tokens_file, &mut self.import_directory, &mut self.cluster_directory]
     }
 
     pub(super) fn roles(&self) -> ClusterRoles {

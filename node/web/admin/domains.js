@@ -2,9 +2,9 @@
 
 import { call, get, may, session, whoAmI } from "./api.js";
 import { h, update } from "./dom.js";
-import { imports } from "./imports.js";
+import { imports, requestButton } from "./imports.js";
 import { list } from "./list.js";
-import { REASON, action, ask, attempt, confirm, facts } from "./parts.js";
+import { REASON, action, ask, attempt, confirm, facts, heading } from "./parts.js";
 import { history } from "./settings.js";
 import { count, date } from "./words.js";
 
@@ -50,13 +50,13 @@ function all(main) {
     await attempt(whoAmI);
     location.hash = `#${at(made.name)}`;
   };
-  update(main, h("div", { class: "title" }, h("h1", null, "Domains"), action("domains", "Add a domain", add, "main")));
   const unfinished = h("div");
-  main.append(shown.search, shown.body, unfinished);
   const look = async () => {
     await shown.look();
-    update(unfinished, await imports());
+    update(unfinished, await imports(look));
   };
+  update(main, heading("Domains", requestButton("import", look), action("domains", "Add a domain", add, "main")));
+  main.append(shown.search, shown.body, unfinished);
   return { look, every: 5_000 };
 }
 
@@ -120,7 +120,7 @@ function domain(main, name) {
   };
 
   async function look() {
-    const [one, unfinished] = await Promise.all([get(at(name)), imports(name)]);
+    const [one, unfinished] = await Promise.all([get(at(name)), imports(look, name)]);
     const forms = dialogs(one);
     update(main,
       h("div", { class: "title" }, h("h1", null, one.name), one.source === "store" && one.state !== "removing" && h("span", { class: "buttons" },

@@ -2,6 +2,7 @@
 
 import { call, get, session } from "./api.js";
 import { h, update } from "./dom.js";
+import { imports, requestButton } from "./imports.js";
 import { list } from "./list.js";
 import { action, ask, chooser, confirm, heading, manual, table } from "./parts.js";
 import { ago, clock, count, date, day } from "./words.js";
@@ -56,8 +57,11 @@ export function backups(main, site) {
   async function look() {
     const { backups: runs, overdue, lacks_uploads: lacksUploads } = await get(withSite("/backups", site));
     const [level, text] = backupState(runs, overdue, lacksUploads);
-    update(main, heading("Backups", siteChooser("backups", site)),
+    // A cluster with sites has no imports and restores.
+    const restores = !session.site && await imports(look);
+    update(main, heading("Backups", siteChooser("backups", site), !session.site && requestButton("restore", look)),
       h("ul", { class: "warnings" }, h("li", { class: level }, h("b", null, text))),
+      restores,
       h("h2", null, "Make a backup"),
       h("p", null, "Run this on any one node, for example each night. The server keeps running."),
       h("pre", null, h("code", null, "sudo muster backup /var/backups/muster.backup")),
@@ -65,7 +69,7 @@ export function backups(main, site) {
         manual("backup#restore", "restore it"), "."),
       runs.length > 0 && [h("h2", null, "Recent backups"), table("Backups", ["Time", "Result", "File", "Accounts", "Messages", "Uploads"], runs.map(row))]);
   }
-  return { look, every: 10_000 };
+  return { look, every: 5_000 };
 }
 
 export function reports(main, domain = session.domains[0], site) {

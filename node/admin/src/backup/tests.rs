@@ -119,6 +119,7 @@ async fn every_collection_is_restored_except_those_of_processes() {
             "event-errors",
             "import-heartbeat",
             "import-lock",
+            "import-request",
             "join-tokens",
             "journal-backlogs",
             "list-entries",

@@ -178,6 +178,7 @@ async fn start_tasks(
     system.maintain_lists();
     system.check_sleeping_accounts();
     system.serve_maintenance_requests();
+    muster_admin::import_requests::start(system.clone(), config.clone());
     if let Some(file) = &config.cluster.members_file {
         members_file::remove_unlisted(system.clone(), file.clone());
     }

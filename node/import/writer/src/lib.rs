@@ -47,7 +47,7 @@ use muster_proto::hooks::FEATURES;
 use muster_proto::imported::IMPORTED;
 use muster_proto::options::{HostKind, Options};
 use muster_proto::room::import::ImportedRoom;
-use muster_proto::store::{FieldRange, StoreError};
+use muster_proto::store::{FieldRange, Select, StoreError};
 use muster_proto::upload::FileLocation;
 use tokio::sync::mpsc::Receiver;
 
@@ -114,6 +114,8 @@ pub trait Installation {
     fn process_lock(&self) -> Option<ProcessLock>;
     /// The delay of users' work, as a running node reports it. The call can block for a second.
     fn users_delay(&self) -> Duration;
+    /// If a node runs the command for a stored request: the query whether this run may still work.
+    fn is_run_current(&self) -> Option<Select<bool>>;
     /// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
     fn digest_secret(&self, is_dry_run: bool) -> std::result::Result<[u8; 32], String>;
     /// Opens the store of uploaded files.

@@ -236,6 +236,7 @@ pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     warnings.extend(muster_admin::imports::warnings(&system).await);
     warnings.extend(muster_admin::directories::warnings(&system, &shared.stored_domains).await);
     warnings.extend(muster_admin::backup::status::warnings(&system, &shared.settings).await);
+    warnings.extend(muster_admin::import_requests::warning(&system).await);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }
 

@@ -281,6 +281,18 @@ static OPERATIONS: &[Operation] = operations! {
     get "/usage" by_handler(Scope::Read).or(Scope::Domains) => usage::list;
     /// The imports and restores that are running or were interrupted, one for each domain.
     get "/imports" by_handler(Scope::Read).or(Scope::Domains).or(Scope::Support) => imports::list;
+    /// Requests the import of another server's data. A node runs it in the background. 409: another request is unfinished, or there is no import directory.
+    post "/imports" ALL => imports::start;
+    /// Requests that the unfinished import or restore of a domain is given up: its new accounts and rooms are erased. A request that works on it is stopped.
+    delete "/imports/{domain}" ALL => imports::cancel;
+    /// Requests the restore of accounts, rooms or domains from a backup. A node runs it in the background. 409: another request is unfinished, or there is no import directory.
+    post "/restores" ALL => imports::restore;
+    /// The backups and other sources in `admin.import_directory`. 409: this node has no such directory.
+    get "/import-sources" ALL => imports::list_sources;
+    /// The latest request for an import, a restore or a cancellation, with its state and its report.
+    get "/import-request" ALL => imports::show_request;
+    /// Stops the latest request, or dismisses its result if it has ended. The addresses of a stopped request stay out of service.
+    delete "/import-request" ALL => imports::stop_request;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.

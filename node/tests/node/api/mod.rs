@@ -197,7 +197,7 @@ fn only_account(page: &Value, member: &str) -> Value {
 #[test]
 fn every_answer_is_as_described() {
     let api = Api::new();
-    for path in ["/session", "/status", "/cluster", "/audit", "/backups", "/imports"] {
+    for path in ["/session", "/status", "/cluster", "/audit", "/backups", "/imports", "/import-request"] {
         api.does("GET", path, path, Value::Null);
     }
     for topic in ["events", "traffic", "health", "settings", "support-bundle", "waiting"] {

@@ -1,5 +1,7 @@
 //! `muster import` beside running nodes. `tests/import` checks the data of real servers.
 
+mod requests;
+
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::LazyLock;

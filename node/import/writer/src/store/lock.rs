@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use futures_util::future::try_join;
+use futures_util::future::try_join3;
 use muster_actors::storage::{Batch, Retry};
 use muster_actors::{MAINTENANCE_REQUESTS, now};
 use muster_proto::store::{CLUSTER, StoreError, Write, table};
@@ -48,10 +48,20 @@ fn other_command() -> ImportError {
 }
 
 impl Target<'_> {
-    /// Fails if another command is running. Waits until the heartbeat of a command that has died is old enough.
+    /// Fails if another command is running. The run of a request waits instead, because that can be its earlier run.
     pub(super) async fn await_other_command(&self) -> Result {
+        while self.is_other_command_running().await? {
+            if self.installation.is_run_current().is_none() {
+                return Err(other_command());
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the heartbeat changes, or until that of a command that has died is old enough.
+    async fn is_other_command_running(&self) -> Result<bool> {
         self.lock.previous.set(self.read(HOLDER.get(CLUSTER)).await?);
-        let Some(seen) = self.read(HEARTBEAT.get(CLUSTER)).await? else { return Ok(()) };
+        let Some(seen) = self.read(HEARTBEAT.get(CLUSTER)).await? else { return Ok(false) };
 
         let age = Duration::from_millis(now().0.saturating_sub(seen));
         let deadline = Instant::now() + SILENCE_MAX.saturating_sub(age);
@@ -59,11 +69,24 @@ impl Target<'_> {
             sleep(INTERVAL / 4).await;
             match self.read(HEARTBEAT.get(CLUSTER)).await? {
                 Some(beat) if beat == seen => {}
-                Some(_) => return Err(other_command()),
+                Some(_) => return Ok(true),
                 None => break,
             }
         }
-        Ok(())
+        Ok(false)
+    }
+
+    /// Fails if this is the run of a request that was stopped or taken over.
+    ///
+    /// The check follows the reading of the previous holder. So a late run cannot take the lock from the run that has replaced it.
+    async fn check_run(&self) -> Result {
+        let Some(is_current) = self.installation.is_run_current() else { return Ok(()) };
+        match self.read(is_current).await? {
+            true => Ok(()),
+            false => {
+                Err(ImportError::Refused("the request was stopped, or another node continues it".into()))
+            }
+        }
     }
 
     /// Prepares writes: takes the lock, and finds out whether nodes run. Returns `false` in a dry run.
@@ -76,6 +99,7 @@ impl Target<'_> {
             return Ok(!self.is_dry_run);
         }
 
+        self.check_run().await?;
         let (previous, own) = (self.lock.previous.get(), rand::random());
         let take = |holder: Option<&u64>| Ok::<_, StoreError>((holder.copied() == previous).then_some(own));
         if patiently(async || HOLDER.update(&*self.storage, CLUSTER, take).await).await? != Some(own) {
@@ -131,7 +155,7 @@ impl Target<'_> {
             let mut writes = self.job_writes(false);
             writes.push(HEARTBEAT.put(CLUSTER, &now().0));
             // The pace of the command follows a node that has started.
-            if let Err(error) = try_join(self.send(writes), self.has_nodes()).await {
+            if let Err(error) = try_join3(self.send(writes), self.has_nodes(), self.check_run()).await {
                 return error;
             }
         }
