@@ -43,6 +43,8 @@ pub(super) struct Backup {
 
 /// The options of `muster restore`.
 #[derive(Args)]
+// `start` would ignore an option before it, such as `--dry-run`.
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Restore {
     /// The backup, or a directory for its newest backup; - reads standard input
     #[arg(value_name = "FILE")]

@@ -49,7 +49,8 @@ running, and 1 if --strict finds something left out. After any failure, the same
 
 /// The options of `muster import`.
 #[derive(Args)]
-#[command(after_help = EXIT_CODES)]
+// `start` would ignore an option before it, such as `--dry-run`.
+#[command(after_help = EXIT_CODES, args_conflicts_with_subcommands = true)]
 pub(super) struct Import {
     /// The unpacked data: a directory, a file, or the URL of a database (postgres://…)
     #[arg(value_name = "PATH", required_unless_present = "cancel")]

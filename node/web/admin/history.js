@@ -57,9 +57,10 @@ export function backups(main, site) {
   async function look() {
     const { backups: runs, overdue, lacks_uploads: lacksUploads } = await get(withSite("/backups", site));
     const [level, text] = backupState(runs, overdue, lacksUploads);
-    // A cluster with sites has no imports and restores.
-    const restores = !session.site && await imports(look);
-    update(main, heading("Backups", siteChooser("backups", site), !session.site && requestButton("restore", look)),
+    // A request goes to the site that serves this page.
+    const isLocal = !site || site === session.site;
+    const restores = isLocal && await imports(look);
+    update(main, heading("Backups", siteChooser("backups", site), isLocal && requestButton("restore", look)),
       h("ul", { class: "warnings" }, h("li", { class: level }, h("b", null, text))),
       restores,
       h("h2", null, "Make a backup"),

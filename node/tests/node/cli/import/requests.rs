@@ -169,6 +169,9 @@ fn a_request_is_stopped_or_cancelled_and_the_death_of_its_command_is_reported() 
     let node = server.start_with_users();
     fs::write(server.source("old.xml"), first_export(USERS)).unwrap();
 
+    // This misplaced option must not give a real import.
+    assert_eq!(server.scene.refuses(&["import", "--dry-run", "start", "old.xml"], "").0, 2);
+
     server.begin_request("import start old.xml");
     assert!(server.scene.refuses(&["import", "start", "old.xml"], "").1.contains("is unfinished"));
     let command = command_of(&node);
