@@ -7,6 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::health::{Check, Finding, Severity, stored_findings};
+use super::import_requests;
 
 /// The number of domains that get a warning of their own.
 const WARNINGS_MAX: usize = 20;
@@ -71,9 +72,13 @@ fn status(domain: String, job: &Job, addresses: u64) -> ImportStatus {
     }
 }
 
-/// A warning for each interrupted import or restore.
+/// A warning for each interrupted import or restore, and for a failed request.
 pub async fn warnings(system: &System) -> Vec<Finding> {
-    let read = async { list(system, |_| true).await.map(findings) };
+    let read = async {
+        let mut warnings = findings(list(system, |_| true).await?);
+        warnings.extend(import_requests::latest(system).await?.and_then(import_requests::warning));
+        Ok(warnings)
+    };
     stored_findings(Check::Store, "imports and restores", read).await
 }
 

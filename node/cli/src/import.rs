@@ -23,7 +23,7 @@ use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
 use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::store::{CLUSTER, Store};
+use muster_proto::store::{CLUSTER, Select, Store};
 use serde_json::json;
 use tokio::sync::mpsc::{self, Receiver};
 
@@ -49,7 +49,8 @@ running, and 1 if --strict finds something left out. After any failure, the same
 
 /// The options of `muster import`.
 #[derive(Args)]
-#[command(after_help = EXIT_CODES)]
+// `start` would ignore an option before it, such as `--dry-run`.
+#[command(after_help = EXIT_CODES, args_conflicts_with_subcommands = true)]
 pub(super) struct Import {
     /// The unpacked data: a directory, a file, or the URL of a database (postgres://…)
     #[arg(value_name = "PATH", required_unless_present = "cancel")]
@@ -140,6 +141,10 @@ impl Installation for ConfiguredServer<'_> {
     fn users_delay(&self) -> Duration {
         let mut ask = self.users_delay.borrow_mut();
         ask.get_or_insert_with(|| Box::new(paced_output::users_delay(self.config)))()
+    }
+
+    fn is_run_current(&self) -> Option<Select<bool>> {
+        super::import_request::run().map(muster_admin::import_requests::is_current)
     }
 
     fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {
