@@ -110,6 +110,7 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/restart $(EACH_ONCE) --fault restart-all --nodes 1
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/stalled $(EACH_ONCE) --fault stalled-stop,cut-stop --load pairs,rooms
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/drained $(EACH_ONCE) --fault drain-crash,backup-restore --nodes 2
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/provider $(EACH_ONCE) --fault import-restore --load pairs,rooms
 	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --outage-seconds 6 --load pairs,rooms,churn
 
 .PHONY: test-interop

@@ -185,6 +185,8 @@ impl Run {
             true => traffic::OF_OVERLOAD.contains(&kind.name),
             false => !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name),
         });
+        let has_usage = self.fault.iter().any(|fault| fault == faults::IMPORT_RESTORE.name);
+        let all = all.filter(|kind| !has_usage || !traffic::UNRECORDED.contains(&kind.name));
         let has_all = self.load.iter().any(|load| load == "all");
         let all = Vec::from_iter(all.filter(|_| has_all).map(|kind| kind.name.to_owned()));
         let named = self.load.iter().filter(|load| *load != "all" && !all.contains(load));
@@ -250,9 +252,15 @@ fn list(out: &mut impl Write) -> std::io::Result<()> {
         writeln!(out, "  {:<18} {}", kind.name, kind.description)?;
     }
     writeln!(out, "\nInvariants:")?;
-    for invariant in [invariants::ALL, invariants::OF_PLATFORM, invariants::OF_SITES, invariants::OF_OVERLOAD]
-        .into_iter()
-        .flatten()
+    for invariant in [
+        invariants::ALL,
+        invariants::OF_PLATFORM,
+        invariants::OF_PROVIDER,
+        invariants::OF_SITES,
+        invariants::OF_OVERLOAD,
+    ]
+    .into_iter()
+    .flatten()
     {
         writeln!(
             out,

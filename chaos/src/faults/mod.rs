@@ -11,6 +11,7 @@ mod disk_full;
 mod drain;
 mod drain_crash;
 mod impaired;
+mod import_restore;
 mod injection;
 mod isolate;
 mod join;
@@ -38,6 +39,7 @@ mod takeover;
 mod upgrade;
 
 pub(crate) use directory::PREFIX as DIRECTORY_PREFIX;
+pub(crate) use import_restore::IMPORT_RESTORE;
 pub use injection::{Injection, RunSettings};
 pub(crate) use overload::PREFIX as OVERLOAD_PREFIX;
 pub(crate) use poison::POISON;
@@ -126,6 +128,7 @@ const BY_NAME: &[Fault] = &[
     cut_stop::CUT_STOP,
     drain_crash::DRAIN_CRASH,
     backup_restore::BACKUP_RESTORE,
+    IMPORT_RESTORE,
     rotate::ROTATE,
     POISON,
 ];

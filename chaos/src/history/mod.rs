@@ -3,6 +3,7 @@
 mod fault;
 mod messages;
 mod overload;
+mod provider;
 mod samples;
 mod sessions;
 mod sites;
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 pub use fault::{Incident, Poison, Step, Target};
 pub use messages::{Archive, Kind, Message, MessageId, ReceivedMessage};
 pub use overload::{ClientCommand, ClientCounts, OverloadHistory, ServiceSecond, second_of};
+pub use provider::{Access, AccessState, AccountData, Job, Kill, ProviderHistory, Reading};
 pub use samples::{NodeSample, Sample};
 use serde::Serialize;
 pub use sessions::{Disconnection, FailedResumption, SessionId, SessionRecord};
@@ -71,6 +73,8 @@ pub struct History {
     pub sites: Option<SiteHistory>,
     /// The facts of a run with overload.
     pub overload: Option<OverloadHistory>,
+    /// The facts of a run with the fault `import-restore`.
+    pub provider: Option<ProviderHistory>,
     /// The state after all faults were removed.
     pub final_state: FinalState,
 }

@@ -23,6 +23,7 @@ use muster_testbed::client::ClientId;
 
 use crate::driver::TrafficContext;
 use crate::history::{History, Placement};
+pub(crate) use tokens::TokenClient;
 
 /// A kind of traffic: it owns some clients, and acts for them.
 pub(crate) trait Traffic {
@@ -113,6 +114,9 @@ pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
 
 /// The kinds that `all` stands for in a run with overload.
 pub const OF_OVERLOAD: [&str; 3] = ["talkers", "idle", "rooms"];
+
+/// The kinds that send messages which the history lacks. A run that checks the usage cannot have them.
+pub const UNRECORDED: [&str; 6] = ["probes", "scripts", "sleepers", PLATFORM, "abuse", "poison"];
 
 /// The kind that also changes the settings of the cluster.
 pub const PLATFORM: &str = "platform";

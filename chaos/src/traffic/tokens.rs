@@ -21,6 +21,8 @@ const USES: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(150);
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// The timeout of a login that is not repeated. It only detects a hang.
+const SINGLE_ANSWER_MAX: Duration = Duration::from_secs(45);
 const MECHANISM: &str = "HT-SHA-256-NONE";
 
 /// The result of a login.
@@ -51,7 +53,7 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 
 /// One client at a time, with its token.
 #[derive(Clone)]
-struct TokenClient {
+pub(crate) struct TokenClient {
     nodes: Vec<SocketAddr>,
     /// The node of the next login.
     node: usize,
@@ -62,10 +64,33 @@ struct TokenClient {
     client: u32,
     shared_history: SharedHistory,
     result: TokenLogins,
+    answer_time_max: Duration,
 }
 
 impl TokenClient {
-    fn request_token(&mut self) -> Option<String> {
+    /// A client for single logins at one node. It records nothing in the history of the run.
+    pub(crate) fn new(node: SocketAddr, account: &str, password: &str) -> Self {
+        let (user, domain) = account.split_once('@').unwrap_or_default();
+        Self {
+            nodes: vec![node],
+            node: 0,
+            domain: domain.to_owned(),
+            user: user.to_owned(),
+            password: password.to_owned(),
+            client: 0,
+            shared_history: SharedHistory::default(),
+            result: TokenLogins::default(),
+            answer_time_max: SINGLE_ANSWER_MAX,
+        }
+    }
+
+    /// Whether a login with this token succeeds.
+    pub(crate) fn is_accepted(&mut self, token: &str) -> bool {
+        matches!(self.log_in(Some(token), "<fast xmlns='urn:xmpp:fast:0'/>"), Outcome::Accepted(_))
+    }
+
+    /// Logs in with the password, and returns a new token.
+    pub(crate) fn request_token(&mut self) -> Option<String> {
         match self.log_in(None, &format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>"))
         {
             Outcome::Accepted(token) => token,
@@ -144,7 +169,7 @@ impl TokenClient {
         token: Option<&str>,
         extension: &str,
     ) -> anyhow::Result<Outcome> {
-        stream.set_read_timeout(Some(ANSWER_MAX))?;
+        stream.set_read_timeout(Some(self.answer_time_max))?;
         let (mechanism, initial) = match token {
             None => ("PLAIN", plain(&self.user, &self.password)),
             Some(token) => {
@@ -213,6 +238,7 @@ impl Traffic for Tokens {
             client: 0,
             shared_history: context.shared_history.clone(),
             result: TokenLogins::default(),
+            answer_time_max: ANSWER_MAX,
         };
         let user = accounts.account(self.first + 1).name;
         let mut lasting = (self.count > 1).then(|| (TokenClient { user, ..holder.clone() }, None));

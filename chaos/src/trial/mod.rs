@@ -9,6 +9,7 @@ mod overload;
 mod platform;
 mod population;
 mod probes;
+mod provider;
 mod readers;
 mod sites;
 
@@ -114,6 +115,7 @@ pub struct TrialPaths {
 /// # Errors
 /// The harness failed, or a node ended unexpectedly.
 pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
+    provider::check_plan(plan)?;
     interrupt::catch()?;
     let directory = place.out.join("site");
     if directory.exists() {
@@ -160,6 +162,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let mut history = std::mem::take(&mut *shared_history.write());
     readers.conclude(&mut history);
     journal.iter().try_for_each(|journal| journal.conclude(&testbeds, &mut history))?;
+    provider::read_usage(&testbeds[0].nodes[0], &mut history)?;
     sites::search_stores(&testbeds, &accounts, &mut history);
     history.writes = testbeds[0].commits();
     for (testbed, other) in testbeds.iter().skip(1).zip(others) {

@@ -103,7 +103,14 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
     let of_sites = invariants::OF_SITES.iter().filter(|_| history.sites.is_some());
     let of_platform = invariants::OF_PLATFORM.iter().filter(|_| history.final_state.platform.is_some());
     let of_overload = invariants::OF_OVERLOAD.iter().filter(|_| history.overload.is_some());
-    of_sites.chain(of_overload).chain(invariants::ALL).chain(of_platform).map(judge).collect()
+    let of_provider = invariants::OF_PROVIDER.iter().filter(|_| history.provider.is_some());
+    of_sites
+        .chain(of_overload)
+        .chain(invariants::ALL)
+        .chain(of_platform)
+        .chain(of_provider)
+        .map(judge)
+        .collect()
 }
 
 fn print_summary(report: &Report<'_>, out: &Path) {

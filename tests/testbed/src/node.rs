@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
@@ -182,6 +182,14 @@ impl Node {
             );
         }
         Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
+    /// Starts a command of `muster` with the configuration of this node, and adds its output to `log`. Dropping the result kills it.
+    ///
+    /// # Errors
+    /// The program does not start.
+    pub fn spawn(&self, words: &[&str], log: &Path) -> anyhow::Result<Process> {
+        Process::start(self.command(words), log)
     }
 
     /// A command of `muster` with the configuration of this node.
