@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::{Fault, Injection};
 use crate::history::{Access, AccessState, AccountData, Job, Kill, ProviderHistory, Reading};
 use crate::traffic::TokenClient;
-use tenant::{ACCOUNTS, Tenant, request};
+use tenant::{ACCOUNT_NUMBERS, Tenant, request};
 
 /// The accounts that are removed and restored with their passwords. The first two are contacts of each other.
 const RESTORED: [usize; 3] = [0, 1, 4];
@@ -77,7 +77,7 @@ impl Scenario<'_, '_> {
         std::fs::write(&source, self.tenant.source())?;
         self.node().run(&["domain", "add", &self.tenant.domain])?;
 
-        self.kill_during(Job::Import, &["import", &source], &Vec::from_iter(ACCOUNTS))?;
+        self.kill_during(Job::Import, &["import", &source], &Vec::from_iter(ACCOUNT_NUMBERS))?;
         self.read_all(Job::Import)
     }
 
@@ -237,7 +237,7 @@ impl Scenario<'_, '_> {
     /// Reads all accounts, at all nodes in turn. After a restore it waits for the subscriptions, which return later.
     fn read_all(&mut self, job: Job) -> anyhow::Result<()> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
-        for (number, node) in ACCOUNTS.zip(self.injection.testbed.running().into_iter().cycle()) {
+        for (number, node) in ACCOUNT_NUMBERS.zip(self.injection.testbed.running().into_iter().cycle()) {
             let subscriptions = self.tenant.expected(number).subscriptions;
             let found = loop {
                 let found = self.tenant.read(&self.injection.testbed.nodes[node], number);
@@ -255,7 +255,7 @@ impl Scenario<'_, '_> {
     /// Waits until the removal of these accounts has reached the other side of each contact. Otherwise a restore would not need to return it.
     fn wait_until_no_contact_has(&mut self, removed: &[String]) -> anyhow::Result<()> {
         let deadline = self.injection.now() + WAIT_TIME_MAX;
-        for number in ACCOUNTS {
+        for number in ACCOUNT_NUMBERS {
             let account = self.tenant.address(number);
             let was_contact =
                 self.tenant.expected(number).subscriptions.iter().any(|it| removed.contains(it));

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::history::AccountData;
 
 /// The numbers of the accounts. Each four of them have each other as contacts.
-pub(super) const ACCOUNTS: Range<usize> = 0..16;
+pub(super) const ACCOUNT_NUMBERS: Range<usize> = 0..16;
 /// The number of archived messages of each account.
 const ARCHIVED: usize = 20;
 /// The number of waiting messages of each account.
@@ -31,7 +31,7 @@ impl Tenant {
 
     /// The addresses of an account's contacts, sorted.
     fn contacts(&self, number: usize) -> Vec<String> {
-        let others = ACCOUNTS.filter(|other| other / 4 == number / 4 && *other != number);
+        let others = ACCOUNT_NUMBERS.filter(|other| other / 4 == number / 4 && *other != number);
         others.map(|other| self.address(other)).collect()
     }
 
@@ -51,7 +51,7 @@ impl Tenant {
 
     /// All accounts as an export of another server (XEP-0227).
     pub(super) fn source(&self) -> String {
-        let users = String::from_iter(ACCOUNTS.map(|number| self.user_xml(number)));
+        let users = String::from_iter(ACCOUNT_NUMBERS.map(|number| self.user_xml(number)));
         format!(
             "<server-data xmlns='urn:xmpp:pie:0'><host jid='{}'>{users}</host></server-data>",
             self.domain
