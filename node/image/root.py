@@ -39,7 +39,8 @@ def write(path, content, mode=0o644):
 
 def component(purl, name, version, licence=None, **more):
     licences = {'licenses': [{'expression': licence}]} if licence else {}
-    return {'type': 'library', 'bom-ref': purl, 'name': name, 'version': version, 'purl': purl} | licences | more
+    versions = {'version': version} if version else {}
+    return {'type': 'library', 'bom-ref': purl, 'name': name, 'purl': purl} | versions | licences | more
 
 
 def crates():
@@ -53,15 +54,18 @@ def crates():
             yield component(purl, name, version, re.sub(' */ *', ' OR ', licence), hashes=[{'alg': 'SHA-256', 'content': checksum}])
 
 
-def npm_packages():
-    """Converse.js, the libraries in its bundle, and the library for OMEMO. The dependencies in package-lock.json are not shipped."""
+def web_chat():
+    """Converse.js, the library for OMEMO, and all that these two contain. The dependencies in package-lock.json are not shipped."""
     converse = json.loads(Path('node/web/package-lock.json').read_text())['packages']['node_modules/converse.js']
     algorithm, digest = converse['integrity'].split('-')
     hashes = [{'alg': algorithm.upper().replace('SHA', 'SHA-'), 'content': base64.b64decode(digest).hex()}]
     yield component(f'pkg:npm/converse.js@{converse["version"]}', 'converse.js', converse['version'], converse['license'], hashes=hashes)
     bundled = json.loads(Path('node/web/bundled.json').read_text())
-    for name, library in (bundled['modules'] | bundled['copies']).items():
+    for name, library in (bundled['modules'] | bundled['copies'] | bundled['omemo']).items():
         yield component(f'pkg:npm/{urllib.parse.quote(name)}@{library["version"]}', name, library['version'], library['license'])
+    for name, part in (bundled['excerpts'] | bundled['fonts']).items():
+        version = part.get('version')
+        yield component(f'pkg:generic/{name}' + (f'@{version}' if version else ''), name, version, part.get('license'))
     version = re.search(r'libomemo\.js\D+(\d+(\.\d+)+)', Path('node/web/LICENSE-libomemo.txt').read_text())[1]
     yield component(f'pkg:npm/libomemo.js@{version}', 'libomemo.js', version, 'GPL-3.0-only')
 
@@ -110,7 +114,7 @@ def main(muster, omemo, version, root):
     for path, text in TEXTS.items():
         write(root / path, text)
     (root / 'var/empty').mkdir(parents=True)
-    parts = {part['purl']: part for part in [*crates(), *npm_packages(), *add_system(root, muster)]}
+    parts = {part['purl']: part for part in [*crates(), *web_chat(), *add_system(root, muster)]}
     server = component(f'pkg:generic/muster@{version}', 'muster', version, 'Apache-2.0', type='application')
     sbom = {
         'bomFormat': 'CycloneDX', 'specVersion': '1.5', 'version': 1,

@@ -1,7 +1,7 @@
 // Compares `bundled.json`, from which the SBOM is made, with the bundle of Converse.js.
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
+import { readFileSync, readdirSync } from "node:fs";
+import { join, parse } from "node:path";
 
 /** The libraries that state their version in their code. */
 const STATED_VERSIONS = {
@@ -14,6 +14,9 @@ const STATED_VERSIONS = {
   localforage: /localForage -- .*\s+Version ([\d.]+)/g,
   sizzle: /Sizzle CSS Selector Engine v([\d.]+)/g,
 };
+
+/** A copyright notice. The texts of licences use the word in other ways. */
+const NOTICE = /((?:@copyright|\bCopyright) .*)/g;
 
 const readJson = (path) => JSON.parse(readFileSync(path, "utf8"));
 const captures = (text, pattern) => [...new Set(Array.from(text.matchAll(pattern), (match) => match[1]))].sort();
@@ -36,4 +39,12 @@ export function checkBundled(converse) {
   for (const [name, pattern] of Object.entries(STATED_VERSIONS)) {
     check(`the version of ${name}`, [libraries[name].version], captures(code, pattern));
   }
+
+  // Copied code has no path of its own. Its copyright notice reveals it.
+  const holders = Object.values({ ...libraries, ...list.excerpts }).flatMap(({ copyright }) => copyright ?? []);
+  const unlisted = captures(code, NOTICE).filter((notice) => !holders.some((holder) => notice.includes(holder)));
+  assert.deepEqual(unlisted, [], `bundled.json has no library for these notices in the bundle: ${unlisted}. See node/web/README.md.`);
+
+  const fonts = readdirSync(join(converse, "dist/webfonts")).map((file) => parse(file).name);
+  check("the fonts", Object.keys(list.fonts).sort(), fonts.sort());
 }

@@ -3,8 +3,10 @@
 
 Usage: image.py ARCHIVE SBOM   (as root, in a network and mount namespace of its own: see `make test-long T=image`)
 """
+import gzip
 import json
 import os
+import re
 import ssl
 import subprocess
 import sys
@@ -62,7 +64,8 @@ def check_process():
     authorities = ssl.create_default_context(cafile=process / 'root/etc/ssl/certs/ca-certificates.crt').get_ca_certs()
     expect("Let's Encrypt is trusted", any('ISRG Root X1' in str(authority['subject']) for authority in authorities), True)
     listed = {part['purl'].split('@')[0] for part in json.loads(Path(SBOM).read_text())['components']}
-    expect('parts that the SBOM lacks', {'pkg:cargo/actix', 'pkg:npm/converse.js', 'pkg:npm/strophe.js', 'pkg:npm/libomemo.js'} - listed, set())
+    needed = {'pkg:cargo/actix', 'pkg:npm/converse.js', 'pkg:npm/strophe.js', 'pkg:npm/libomemo.js', 'pkg:npm/protobufjs', 'pkg:generic/muli'}
+    expect('parts that the SBOM lacks', needed - listed, set())
     expect('the SBOM has a package that npm installs but the chat lacks', 'pkg:npm/prettier' in listed, False)
     expect('the SBOM has OpenSSL', any(purl.startswith('pkg:deb/') and 'libssl' in purl for purl in listed), True)
     print('ok: user 10001, read-only, no capabilities, certificate authorities, SBOM')
@@ -74,7 +77,11 @@ def check_web_chat():
     browser.addheaders = [('Accept-Encoding', 'gzip')]
     for file in 'converse.min.js', 'libomemo.esm.min.js', 'curve25519_compiled.wasm':
         expect(f'the size of {file}', len(browser.open(f'https://localhost:5443/chat/{file}').read()) > 10_000, True)
-    print('ok: the web chat and its library for OMEMO')
+    bundle = gzip.decompress(browser.open('https://localhost:5443/chat/converse.min.js').read()).decode()
+    served = set(re.findall(r'\.version="([\d.]+)",\w+\.removed=\[\]', bundle))
+    listed = {part['version'] for part in json.loads(Path(SBOM).read_text())['components'] if part['name'] == 'dompurify'}
+    expect('the versions of DOMPurify in the SBOM', listed, served)
+    print('ok: the web chat, its library for OMEMO, and its version of DOMPurify')
 
 
 def chat():
