@@ -57,6 +57,8 @@ pub(super) struct Settings {
     language: &'static str,
     /// The texts that the page adds to Converse.js in that language, by their English texts.
     texts: BTreeMap<String, String>,
+    /// The sentences of errors in the same form. The page translates the refusal of a login with them.
+    errors: BTreeMap<String, String>,
 }
 
 impl Settings {
@@ -145,6 +147,7 @@ pub(super) async fn settings(
     }
     let language = Language::of(&request);
     (settings.language, settings.texts) = (language.tag(), language.chat_texts());
+    settings.errors = language.error_texts();
     language.declare(HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(settings))
 }
 

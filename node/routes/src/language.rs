@@ -151,6 +151,11 @@ impl Language {
     pub(crate) fn chat_texts(self) -> Texts {
         self.0.chat.clone()
     }
+
+    /// The translations of the sentences of errors, by their English texts. They are not HTML.
+    pub(crate) fn error_texts(self) -> Texts {
+        self.0.errors.clone()
+    }
 }
 
 /// The text of an error as a sentence. The errors of the API begin in lower case, and have no full stop.

@@ -3,7 +3,7 @@
 import { correct } from "./corrections.js";
 import { ADDRESS, installSocket } from "./socket.js";
 import { ssoLinks, ssoLogin, watchSso } from "./sso.js";
-import { text, useLanguage } from "./texts.js";
+import { text, translateError, useLanguage } from "./texts.js";
 import { markWaitingMessages } from "./waiting.js";
 
 const settings = await (await fetch(`/chat/settings.json${location.search}`)).json();
@@ -66,14 +66,22 @@ for (const button of document.querySelectorAll("#first-steps button")) {
   button.onclick = () => document.querySelector(`#controlbox .dropdown-item.${button.dataset.entry}`)?.click();
 }
 
-/** Returns a function that takes the server's text for a failed login. The form shows that text in place of "wrong password". */
+/** Why the server has refused a login, in the language of the browser. Returns nothing if the credentials are wrong. */
+function explanationOf(refusal) {
+  const english = refusal.querySelector("text")?.textContent;
+  if (english) return translateError(english);
+  if (refusal.querySelector("account-disabled")) return translateError("This account is disabled. Please contact its administrator.");
+  if (refusal.querySelector("temporary-auth-failure")) return text("The server cannot check your login now. Please try again later.");
+}
+
+/** Returns a function that takes the server's answer to a failed login. The form shows its explanation in place of "wrong password". */
 function explainRefusals({ state }) {
   let explanation;
   state.connfeedback.on("change", (feedback) => {
     if (feedback.get("connection_status") === converse.env.Strophe.Status.CONNECTING) explanation = undefined;
     if (explanation) feedback.set({ message: explanation });
   });
-  return (text) => (explanation = text);
+  return (refusal) => (explanation = explanationOf(refusal));
 }
 
 converse.plugins.add("muster", {

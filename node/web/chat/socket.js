@@ -46,7 +46,7 @@ function backOff() {
  * Makes Converse.js use this socket. `others` are the WebSockets of other nodes. `inbound` and `outbound` rewrite the text of stanzas.
  * `lossText` is the error that the user sees at a message whose session was lost.
  * `onInterrupted` gets true when the connection is lost, and false when the interruption ends.
- * `onRefused` follows each failed login. It gets the text of the server if the account is disabled or the domain is suspended.
+ * `onRefused` follows each failed login. It gets the element of the server: a SASL failure, or the error of the resource binding.
  */
 export function installSocket(api, { others, ...hooks }) {
   const own = `${location.protocol === "https:" ? "wss" : "ws"}://${location.host}/xmpp-websocket`;
@@ -179,8 +179,7 @@ class ResumingSocket {
     if (isStanza(xml)) {
       this.#received += 1;
       // The first stanza is the answer to the request for a resource.
-      if (!this.#isManaged) this.#write(`<enable xmlns="${SM}" resume="true"/>`);
-      this.#isManaged = true;
+      if (!this.#isManaged) this.#handleBinding(parse(xml));
     } else {
       const element = parse(xml);
       if (element.namespaceURI === SM) return this.#manage(element);
@@ -188,9 +187,16 @@ class ResumingSocket {
       if (isError && this.#resumptionId && element.querySelector(TEMPORARY)) return this.#lost();
       if (isError && element.querySelector(TEMPORARY)) failures += 1;
       if (isError || element.localName === "close") this.#abandon();
-      if (element.localName === "failure") this.#hooks.onRefused(element.querySelector("account-disabled ~ text")?.textContent);
+      if (element.localName === "failure") this.#hooks.onRefused(element);
     }
     this.onmessage?.({ data: this.#hooks.inbound(xml) });
+  }
+
+  /** The server refuses a resource, for example, while it imports or restores the account. */
+  #handleBinding(answer) {
+    if (answer.getAttribute("type") === "error") return this.#hooks.onRefused(answer);
+    this.#write(`<enable xmlns="${SM}" resume="true"/>`);
+    this.#isManaged = true;
   }
 
   /** Handles an element of stream management. */

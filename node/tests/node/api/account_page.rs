@@ -105,6 +105,7 @@ fn the_pages_have_the_language_that_the_browser_prefers() {
         ("de", "/password/unknown", 404, "Dieser Link ist ungültig"),
         ("de", "/sso/callback/capulet.lit", 400, "begonnen. Bitte melden Sie sich erneut an."),
         ("es", "/chat/settings.json", 200, "\"Find a group\":\"Buscar un grupo\""),
+        ("de", "/chat/settings.json", 200, "\"Its data is kept.\":\"Seine Daten bleiben erhalten.\""),
     ] {
         let response = Browser::new(&api, language).get(path);
         assert_eq!(header(&response, "vary"), "accept-language", "{path}");
