@@ -1,7 +1,7 @@
 // The web chat shows each message under its author, also after its predecessor has changed.
 // Usage: node authors.mjs DIR PORT   (the directory of `make up`; the HTTP port of node-0)
 import assert from "node:assert/strict";
-import { WAIT_MS, openAs, say, sees, show, start } from "./chat.mjs";
+import { WAIT_MS, openAs, otherClient, say, sees, show, start } from "./chat.mjs";
 
 const [, port] = process.argv.slice(2);
 const { browser, context, faults } = await start();
@@ -12,24 +12,6 @@ const juliet = await openAs(home, "juliet");
 
 const message = (page, text) => page.locator(".chat-msg", { hasText: text });
 const timeOf = async (text) => Date.parse(await message(romeo, text).getAttribute("data-isodate"));
-
-/** Logs a user in with a second client. Returns a function that sends XML as that client. */
-async function otherClient(name) {
-  const socket = await juliet.evaluateHandle(async (name) => {
-    const { password } = await (await fetch(`/chat/demo/${name}`, { method: "POST" })).json();
-    const socket = new WebSocket(`ws://${location.host}/xmpp-websocket`, "xmpp");
-    socket.onopen = () => {
-      socket.send('<open xmlns="urn:ietf:params:xml:ns:xmpp-framing" to="localhost" version="1.0"/>');
-      socket.send(`<authenticate xmlns="urn:xmpp:sasl:2" mechanism="PLAIN">
-        <initial-response>${btoa(`\0${name}\0${password}`)}</initial-response><bind xmlns="urn:xmpp:bind:0"/></authenticate>`);
-    };
-    return new Promise((resolve, reject) => {
-      socket.onclose = reject;
-      socket.onmessage = ({ data }) => (data.startsWith("<success") ? resolve(socket) : data.startsWith("<failure") && reject(data));
-    });
-  }, name);
-  return (xml) => socket.evaluate((socket, xml) => socket.send(xml), xml);
-}
 
 const stanza = (to, type, content) => `<message xmlns="jabber:client" to="${to}" type="${type}" id="${Math.random()}">${content}</message>`;
 const delayed = (text, time) => `<body>${text}</body><delay xmlns="urn:xmpp:delay" stamp="${new Date(time).toISOString()}"/>`;
@@ -69,7 +51,7 @@ async function retract(text) {
 
 await show(romeo, "Juliet");
 await show(juliet, "Romeo");
-const [asRomeo, asJuliet] = [await otherClient("romeo"), await otherClient("juliet")];
+const [asRomeo, asJuliet] = [await otherClient(juliet, "romeo"), await otherClient(juliet, "juliet")];
 let between = await writesTwice("Deny thy father", "Refuse thy name");
 await asRomeo(stanza("juliet@localhost", "chat", delayed("Shall I speak at this?", between)));
 await standsUnder("Shall I speak at this?", "romeo");

@@ -31,6 +31,24 @@ export async function openAs(startPage, name) {
   return page;
 }
 
+/** Logs a user in with a second client, which lives in this page. Returns a function that sends XML as that client. */
+export async function otherClient(page, name) {
+  const socket = await page.evaluateHandle(async (name) => {
+    const { password } = await (await fetch(`/chat/demo/${name}`, { method: "POST" })).json();
+    const socket = new WebSocket(`ws://${location.host}/xmpp-websocket`, "xmpp");
+    socket.onopen = () => {
+      socket.send('<open xmlns="urn:ietf:params:xml:ns:xmpp-framing" to="localhost" version="1.0"/>');
+      socket.send(`<authenticate xmlns="urn:xmpp:sasl:2" mechanism="PLAIN">
+        <initial-response>${btoa(`\0${name}\0${password}`)}</initial-response><bind xmlns="urn:xmpp:bind:0"/></authenticate>`);
+    };
+    return new Promise((resolve, reject) => {
+      socket.onclose = reject;
+      socket.onmessage = ({ data }) => (data.startsWith("<success") ? resolve(socket) : data.startsWith("<failure") && reject(data));
+    });
+  }, name);
+  return (xml) => socket.evaluate((socket, xml) => socket.send(xml), xml);
+}
+
 /** Shows the conversation with a contact or in a room. */
 export async function show(page, name) {
   await page.click(`#controlbox a:is(.open-chat, .open-room):has-text("${name}")`);

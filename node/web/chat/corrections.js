@@ -1,5 +1,6 @@
 // Changes to the behaviour of Converse.js 14. `make test-long T=browser` checks them after an upgrade of that library.
 
+import { showCorrectedMessagesOnce } from "./edits.js";
 import { text } from "./texts.js";
 
 /** The status code of XEP-0045 §10.1.1. */
@@ -16,6 +17,7 @@ export function correct(_converse, hasOmemo) {
   showUploadErrors(_converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
   listOccupantsOnce(_converse.exports.MUCOccupants.prototype);
   showRightAuthors(api, _converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
+  showCorrectedMessagesOnce(_converse.exports.ChatBox.prototype, _converse.exports.MUC.prototype, _converse.exports.MUCOccupant.prototype);
   listRoomsAtOnce();
   keepMessageHandlers(api);
   requestRoster(_converse);
