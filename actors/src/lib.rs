@@ -57,7 +57,7 @@ pub use runtime::clock::{local_clocks, now};
 pub use runtime::sabotage;
 pub use services::accounts::AccountService;
 pub use services::accounts::api_tokens::{NodeHasToken, TokenLookup};
-pub use state::maintenance::{MAINTENANCE_REQUESTS, MaintenanceRequest};
+pub use state::maintenance::{DELAY_FIELD, MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState};
 pub use state::stops::{invalidate_snapshots, is_batch_of_stop, is_record_of_stop, without_entity_state};
 pub use system::assembly::KindSpec;
 pub use system::queued_messages::keep_longest;

@@ -142,6 +142,12 @@ pub enum Residence {
 pub enum NameChange {
     /// This site becomes the home of a new account.
     Claim,
+    /// This site is or becomes the home of an address that has the mark of a [maintenance](muster_proto::maintenance).
+    /// The mark keeps the name, so the caller needs no lock.
+    Maintain {
+        /// Whether the address is a room.
+        is_room: bool,
+    },
     /// The account was removed at this time, so all sites remove its rights.
     Removed(Timestamp),
     /// The account was purged, so its name becomes free.

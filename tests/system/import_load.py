@@ -49,6 +49,7 @@ def start_cluster(store):
     for number in range(USERS):
         admin_request(f'http://127.0.0.1:{PORT + 58}/api/v1/accounts', 'node-0/data', {'jid': f'user{number}@{DOMAIN}', 'password': PASSWORD})
     run(Node.program, 'domain', 'add', TENANT, *CONFIG)
+    run(Node.program, 'domain', 'set', TENANT, '--set', f'quota.accounts_max={ACCOUNTS}', *CONFIG)
     return nodes
 
 

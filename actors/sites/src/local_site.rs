@@ -149,6 +149,7 @@ impl OtherSites for LocalSite {
     async fn change_name(&self, account: &BareJid, change: NameChange) -> Outcome {
         match change {
             NameChange::Claim => self.homes.claim_account(account).await,
+            NameChange::Maintain { is_room } => self.homes.claim_for_maintenance(account, is_room).await,
             NameChange::Removed(at) => {
                 let is_logged = self.homes.announce_removal(account.clone(), at).await;
                 is_logged.then_some(()).ok_or(AccountError::Unconfirmed)

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use muster_proto::accounts::{AccountEnvironment, Message};
+use jid::BareJid;
+use muster_proto::accounts::{AccountEnvironment, AccountError, Message};
 use muster_proto::imported::Imported;
 use muster_proto::machine::Order;
 use muster_proto::maintenance::Mark;
-use muster_proto::store::{CLUSTER, FieldRange, Store, StoreError};
+use muster_proto::options::HostKind;
+use muster_proto::site::Location;
+use muster_proto::store::{CLUSTER, Store, StoreError, Write};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -18,8 +21,9 @@ use super::System;
 use crate::context::NodeContext;
 use crate::delivery::completion::DeliveryContext;
 use crate::message::call::Call;
+use crate::other_sites::NameChange;
 use crate::router::entity_requests::until_safe;
-use crate::state::maintenance::{MAINTENANCE_REQUESTS, MaintenanceRequest};
+use crate::state::maintenance::{DELAY_FIELD, MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState};
 use crate::state::replicas::slot_of;
 use crate::tasks::Next;
 
@@ -31,10 +35,11 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 const BUSY_TIME: Duration = Duration::from_secs(5);
 /// The time for which a round waits for one entity. The next round asks it again.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
-/// The number of requests in one round. A command has fewer open requests.
-const REQUESTS_MAX: usize = 1_024;
 /// The number of entities that a node loads or ends at once.
 const AT_ONCE: usize = 16;
+
+/// The write that answers a request. `None`: the request stays open, or an entity confirms it.
+type Answer = Result<Option<Write>, StoreError>;
 
 impl System {
     /// Starts the task that takes accounts and rooms out of service for an import or a restore.
@@ -47,11 +52,26 @@ impl System {
                 return Ok(Next::Interval);
             }
 
-            let range = FieldRange { limit: REQUESTS_MAX, ..FieldRange::default() };
-            let fields = MAINTENANCE_REQUESTS.names(CLUSTER, range).read(&*context.storage).await?;
-            let requests = Vec::from_iter(fields.iter().filter_map(|field| MaintenanceRequest::parse(field)));
+            // A command has a few hundred open requests at most, and removes those of earlier commands.
+            let fields = MAINTENANCE_REQUESTS.all(CLUSTER).read(&*context.storage).await?;
+            let mut requests = Vec::new();
+            for (field, state) in fields {
+                match state {
+                    RequestState::Begin | RequestState::End => {
+                        requests.extend(MaintenanceRequest::parse(&field).map(|request| (request, state)));
+                    }
+                    RequestState::DelayWanted => report_delay(context).await?,
+                    _ => {}
+                }
+            }
+
+            let mut answers = Vec::new();
             for some in requests.chunks(AT_ONCE) {
-                try_join_all(some.iter().map(|request| serve(&system, request))).await?;
+                let served = some.iter().map(|(request, state)| serve(&system, request, state));
+                answers.extend(try_join_all(served).await?.into_iter().flatten());
+            }
+            if !answers.is_empty() {
+                Store::write(&*context.storage, answers).await?;
             }
 
             if !requests.is_empty() {
@@ -62,28 +82,55 @@ impl System {
     }
 }
 
+/// Tells the command how long users wait. The delay of a node includes that of its busier peers.
+async fn report_delay(context: &NodeContext) -> Result<(), StoreError> {
+    let delay = context.overload.users_delay(&*context.storage);
+    let answer = RequestState::DelayMillis(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+
+    Store::write(&*context.storage, vec![MAINTENANCE_REQUESTS.set(CLUSTER, DELAY_FIELD, &answer)]).await
+}
+
 /// Works on a request if this node is responsible for it.
-async fn serve(system: &System, request: &MaintenanceRequest) -> Result<(), StoreError> {
+async fn serve(system: &System, request: &MaintenanceRequest, state: &RequestState) -> Answer {
     match request.address.node() {
-        Some(_) => end_entity(&system.context, request).await,
+        Some(_) => end_entity(&system.context, request, state).await,
         None if system.owns_name(request.address.as_str()) => announce_rules(&system.context, request).await,
-        None => Ok(()),
+        None => Ok(None),
     }
 }
 
 /// Ends the sessions or removes the occupants, and ends the entity if it is at rest.
 /// Without an entity, the same order causes the load that confirms the request.
-async fn end_entity(context: &Arc<NodeContext>, request: &MaintenanceRequest) -> Result<(), StoreError> {
+async fn end_entity(
+    context: &Arc<NodeContext>,
+    request: &MaintenanceRequest,
+    state: &RequestState,
+) -> Answer {
     let address = &request.address;
     let slot = slot_of(address);
     let registry = context.kinds.entity_for(address, None, &context.options.load()).map(|(found, _)| found);
     let Some(registry) = registry.filter(|it| context.membership.owns(it.kind.role, slot)) else {
-        return Ok(());
+        return Ok(None);
     };
+
+    // Without an entity no load is in progress, so the end of a maintenance needs no further one.
+    let is_only_owner = !context.is_fenced() && !context.handovers.awaits(registry.kind.role, slot);
+    if *state == RequestState::End && is_only_owner && !registry.is_running(slot, address) {
+        return Ok(Some(request.removal()));
+    }
 
     let mark = Mark::select(address).read(&*context.storage).await?;
     if mark.is_none_or(|mark| mark.id != request.id) {
-        return Store::write(&*context.storage, vec![request.removal()]).await;
+        return Ok(Some(request.removal()));
+    }
+    if *state == RequestState::Begin
+        && let Some(refusal) = claim_name(context, address).await
+    {
+        return Ok(Some(request.write(&refusal)));
+    }
+    // The entity would pass the order on to the home, and end the sessions there.
+    if context.options.load().location(address) != Location::Here {
+        return Ok(None);
     }
 
     let handled =
@@ -92,17 +139,31 @@ async fn end_entity(context: &Arc<NodeContext>, request: &MaintenanceRequest) ->
     _ = timeout(ANSWER_TIME_MAX, handled).await;
     let (answer, _) = oneshot::channel();
     registry.call_if_running(slot, address, Call::EvictAtRest(answer));
-    Ok(())
+    Ok(None)
+}
+
+/// Makes this site the home of an account or a room, or returns the answer that refuses the request. Without sites, nothing happens.
+async fn claim_name(context: &NodeContext, address: &BareJid) -> Option<RequestState> {
+    let is_room = match context.options.load().host(address.domain().as_str())? {
+        HostKind::Users => false,
+        HostKind::Rooms => true,
+        HostKind::PubSub | HostKind::Upload => return None,
+    };
+
+    let error = context.sites.change_name(address, NameChange::Maintain { is_room }).await.err()?;
+    Some(match error {
+        AccountError::Elsewhere(_) => RequestState::Elsewhere,
+        AccountError::NotPurged => RequestState::NotPurged,
+        error => RequestState::Failed(error.to_string()),
+    })
 }
 
 /// Gives all nodes the stored rules of a domain. Otherwise they would offer mechanisms for which imported accounts have no keys.
-async fn announce_rules(context: &Arc<NodeContext>, request: &MaintenanceRequest) -> Result<(), StoreError> {
+async fn announce_rules(context: &Arc<NodeContext>, request: &MaintenanceRequest) -> Answer {
     let host = context.accounts();
     let domain = request.address.as_str();
     let rules = Imported::select(domain).read(&host).await?;
 
-    if host.deliver(vec![Message::Broadcast(rules.broadcast(domain))]).await {
-        host.write(vec![request.removal()]).await?;
-    }
-    Ok(())
+    let is_known = host.deliver(vec![Message::Broadcast(rules.broadcast(domain))]).await;
+    Ok(is_known.then(|| request.removal()))
 }

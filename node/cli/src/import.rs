@@ -1,12 +1,10 @@
 //! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they tell the operator.
 
-use std::cell::RefCell;
 use std::fs::OpenOptions;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -30,7 +28,7 @@ use tokio::sync::mpsc::{self, Receiver};
 use super::owner::drop_privileges;
 use super::serve::is_store_missing;
 use super::user::{open_store, with_store, with_users};
-use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output, paced_output, to_failure};
+use super::{ConfigFile, EXIT_CONFIG, EXIT_UNAVAILABLE, Failure, block_on, output, to_failure};
 use muster_admin::backup::files::FileStore;
 use muster_admin::users::UserError;
 use muster_config::{Config, Kind, Service};
@@ -45,7 +43,7 @@ const CHUNKS_MAX: usize = 2;
 
 const EXIT_CODES: &str = "Exit codes: 0 if the import is complete, also if something was left out. 64 for an error in the \
 configuration, 65 if the source cannot be read or is damaged, 69 for an unavailable store or cluster and if another import is \
-running, and 1 if --strict finds something left out. After any failure, the same command continues the import.";
+running or a quota is too small, and 1 if --strict finds something left out. After any failure, the same command continues the import.";
 
 /// The options of `muster import`.
 #[derive(Args)]
@@ -102,13 +100,11 @@ impl From<ImportError> for Failure {
 /// The server that a configuration describes.
 pub(super) struct ConfiguredServer<'a> {
     config: &'a Config,
-    /// Asks a node for the delay of users. The first use looks for that node.
-    users_delay: RefCell<Option<Box<dyn FnMut() -> Duration + 'a>>>,
 }
 
 impl<'a> ConfiguredServer<'a> {
     pub(super) fn new(config: &'a Config) -> Self {
-        Self { config, users_delay: RefCell::default() }
+        Self { config }
     }
 }
 
@@ -135,11 +131,6 @@ impl Installation for ConfiguredServer<'_> {
 
     fn process_lock(&self) -> Option<ProcessLock> {
         data_dir::inspect_lock(self.config)
-    }
-
-    fn users_delay(&self) -> Duration {
-        let mut ask = self.users_delay.borrow_mut();
-        ask.get_or_insert_with(|| Box::new(paced_output::users_delay(self.config)))()
     }
 
     fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {

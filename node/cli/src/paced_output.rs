@@ -28,7 +28,7 @@ pub(super) fn paced<W>(output: W, config: &Config) -> PacedOutput<W, impl FnMut(
 }
 
 /// A function that asks the node of this configuration, or else a seed node, for the delay of users' work. It blocks for up to a second.
-pub(super) fn users_delay(config: &Config) -> impl FnMut() -> Duration {
+fn users_delay(config: &Config) -> impl FnMut() -> Duration {
     let node = Remote::find(config).ok().flatten().map(|node| node.with_timeout(STEP));
     let mut seed = node.is_none().then(|| find_seed(config)).flatten();
     if node.is_none() && seed.is_none() && !config.cluster.seeds.is_empty() {

@@ -94,7 +94,24 @@ impl Homes {
         if is_kept && accounts::removed_at(&self.accounts.service(), address).await?.is_some() {
             self.await_forgotten(address).await?;
         }
-        match self.claim(address, false, true).await? {
+        self.become_home(address, false).await
+    }
+
+    /// Makes sure that this site is the home of an address that an import or a restore has marked.
+    ///
+    /// A release that has read the decision before this claim fails, and a later one finds the mark.
+    ///
+    /// # Errors
+    /// As for [`Homes::claim_account`]. Or the address is moving.
+    pub(crate) async fn claim_for_maintenance(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Outcome {
+        match !is_room && self.providers.exists(address).await?.is_none() {
+            true => self.claim_account(address).await,
+            false => self.become_home(address, is_room).await,
+        }
+    }
+
+    async fn become_home(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Outcome {
+        match self.claim(address, is_room, true).await? {
             Some(record) if record.home != self.options.sites.me() => {
                 Err(AccountError::Elsewhere(record.home))
             }

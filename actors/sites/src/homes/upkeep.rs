@@ -15,6 +15,7 @@ use muster_actors::tasks::Next;
 use muster_proto::accounts;
 use muster_proto::invitations::RESERVATIONS;
 use muster_proto::machine::Timestamp;
+use muster_proto::maintenance::Mark;
 use muster_proto::room::Room;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::{self, RETRY, Upkeep, Usage};
@@ -122,7 +123,7 @@ impl Homes {
             self.remove_lost(address).await?;
             return Ok(Some(Timestamp(now().0 + RETRY)));
         }
-        let usage = self.usage_of(address, found.is_room()).await?;
+        let usage = self.usage_with_maintenance(address, found.is_room()).await?;
         let entry = |record| HomeEntry { address: address.clone(), is_room: found.is_room(), record };
         match decisions::upkeep(&found, usage, me, self.is_cut(), now()) {
             Upkeep::Done => {}
@@ -137,6 +138,24 @@ impl Homes {
             }
         }
         Ok(None)
+    }
+
+    /// Whether an import or a restore has marked the address.
+    pub(super) async fn is_in_maintenance(&self, address: &BareJid) -> Result<bool, HomeError> {
+        Ok(Mark::select(address).read(&*self.storage).await?.is_some())
+    }
+
+    /// As [`Homes::usage_of`], but a maintenance needs its name too.
+    async fn usage_with_maintenance(
+        self: &Arc<Self>,
+        address: &BareJid,
+        is_room: bool,
+    ) -> Result<Usage, HomeError> {
+        // The command stores the address, and then removes the mark. So the mark is read first.
+        match self.is_in_maintenance(address).await? {
+            true => Ok(Usage::Temporary),
+            false => self.usage_of(address, is_room).await,
+        }
     }
 
     pub(super) async fn usage_of(
@@ -177,7 +196,7 @@ impl Homes {
             locked.map_err(|error| HomeError::Busy(error.to_string()))?;
         }
 
-        if self.usage_of(address, seen.is_room()).await? != Usage::Unused {
+        if self.usage_with_maintenance(address, seen.is_room()).await? != Usage::Unused {
             return Err(HomeError::busy("This name is in use again."));
         }
         self.replace_record(address, seen, Some(removed)).await
@@ -212,7 +231,7 @@ impl Homes {
         let (found, me) = (self.read_home(address).await?, self.options.sites.me());
         let own = found.record().filter(|record| (record.home, record.state) == (me, HomeState::Active));
         let Some(removed) = own.map(|record| record.with_state(HomeState::Removed)) else { return Ok(()) };
-        if self.is_cut() || self.usage_of(address, false).await? != Usage::Unused {
+        if self.is_cut() || self.usage_with_maintenance(address, false).await? != Usage::Unused {
             return Ok(());
         }
         self.release_unused(address, &found, removed).await?;

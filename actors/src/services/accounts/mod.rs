@@ -20,9 +20,12 @@ use muster_proto::accounts::{
 use muster_proto::audit;
 use muster_proto::authorization::IssuingToken;
 use muster_proto::machine::{Clocks, Read};
+use muster_proto::maintenance::Mark;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
+use muster_proto::site::homes::HomeState;
+use muster_proto::site::homes::stored::StoredHome;
 use muster_proto::site::table::SITES;
 use muster_proto::store::{CLUSTER, Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
@@ -75,6 +78,15 @@ impl AccountService {
             }
         }
         outcome
+    }
+
+    /// Whether a node has made this site the home of a new name, for an import or a restore.
+    async fn is_claimed_for_maintenance(&self, address: &BareJid, me: SiteId) -> Result<bool, StoreError> {
+        let is_new = Mark::select(address).read(self).await?.is_some_and(|mark| mark.is_new);
+        let [decision, listed] = StoredHome::queries(address);
+        let home = StoredHome::read(address, self.query(decision).await?, self.query(listed).await?)?;
+
+        Ok(is_new && home.record().is_some_and(|it| it.home == me && it.state == HomeState::Active))
     }
 
     /// The node that runs the operations.
@@ -208,10 +220,12 @@ impl AccountEnvironment for AccountService {
         match &self.process {
             Process::Node(context) => context.sites.change_name(address, NameChange::Claim).await,
             Process::CommandLine(_) => match SITES.get(CLUSTER).read(self).await? {
-                Some(_) => Err(AccountError::Site(
-                    "This store belongs to a site. Only a running node can ask whether the name is free."
-                        .into(),
-                )),
+                Some(table) if !self.is_claimed_for_maintenance(address, table.me).await? => {
+                    Err(AccountError::Site(
+                        "This store belongs to a site. Only a running node can ask whether the name is free."
+                            .into(),
+                    ))
+                }
                 _ => Ok(()),
             },
         }

@@ -15,7 +15,7 @@ use tokio::try_join;
 
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
-use super::store::patiently;
+use super::store::{ELSEWHERE, patiently};
 use super::{Import, Result};
 
 /// The field of the ledger with a [`Login`]. An account that has it came from an import.
@@ -73,6 +73,14 @@ enum LoginChange {
     /// The account is new. Its keys are costly, so they are derived only when its name is reserved.
     NeedsMaintenance,
     Writes(Outcome, Vec<Write>),
+}
+
+/// What the store knows about a name without an account.
+pub(super) struct FreeName {
+    /// Why the import must not create the account.
+    pub refusal: Option<&'static str>,
+    /// See [`Credentials::generation`].
+    generation: Option<u64>,
 }
 
 /// The keys as the source has them.
@@ -166,6 +174,10 @@ impl Import<'_> {
         account: &Account,
         login: Option<Login>,
     ) -> Result<LoginChange> {
+        if let Some(reason) = self.target.site_refusal(address).await? {
+            return Ok(LoginChange::Refused(reason));
+        }
+
         let before = self.target.read(CREDENTIALS.raw().get(address)).await?;
         let current = before.as_ref().map(|json| stored::decode(address, json));
         let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
@@ -184,6 +196,12 @@ impl Import<'_> {
         })
     }
 
+    /// Whether a new account of this record would have a login that Muster accepts.
+    pub(super) fn can_log_in(&self, address: &BareJid, account: &Account) -> bool {
+        (account.credentials.is_some() || self.has_sources(address.domain().as_str()))
+            && !has_too_many_iterations(account)
+    }
+
     /// Whether the source has a usable record of this account.
     pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
         self.owner(address).is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
@@ -194,6 +212,9 @@ impl Import<'_> {
         let (refusal, domain) = (self.owner(user).map(|owner| owner.refusal), user.domain().as_str());
         if refusal == Some(None) {
             return Ok(Successor::Same);
+        }
+        if refusal == Some(Some(ELSEWHERE)) {
+            return Ok(Successor::Other);
         }
         let is_refused = self.is_in_source(user);
         let Some(current) = self.target.account(user).await? else {
@@ -218,6 +239,23 @@ impl Import<'_> {
         Ok(self.listing(address).await?.is_some_and(|listing| current.generation >= Some(listing.at)))
     }
 
+    /// Reads the traces of earlier accounts of a name that has none.
+    pub(super) async fn free_name(&self, address: &BareJid) -> Result<FreeName> {
+        let host = &self.target.host;
+        let (listing, is_being_removed, generation) = try_join!(
+            self.listing(address),
+            patiently(async || accounts::is_being_removed(host, address).await),
+            patiently(async || accounts::removed_at(host, address).await)
+        )?;
+
+        let refusal = match listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at))
+        {
+            true => Some(REMOVED_HERE),
+            false => is_being_removed.then_some(BEING_REMOVED),
+        };
+        Ok(FreeName { refusal, generation })
+    }
+
     /// The writes that create an account, or the reason against it.
     async fn create(&self, address: &BareJid, account: &Account) -> Result<LoginChange> {
         // Only a name of an earlier run is likely to be refused, and each run would mark it again.
@@ -225,17 +263,9 @@ impl Import<'_> {
             return Ok(LoginChange::NeedsMaintenance);
         }
 
-        let host = &self.target.host;
-        let (listing, is_being_removed, generation) = try_join!(
-            self.listing(address),
-            patiently(async || accounts::is_being_removed(host, address).await),
-            patiently(async || accounts::removed_at(host, address).await)
-        )?;
-        if listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at)) {
-            return Ok(LoginChange::Refused(REMOVED_HERE));
-        }
-        if is_being_removed {
-            return Ok(LoginChange::Refused(BEING_REMOVED));
+        let FreeName { refusal, generation } = self.free_name(address).await?;
+        if let Some(reason) = refusal {
+            return Ok(LoginChange::Refused(reason));
         }
         if !self.target.may_write(address) {
             return Ok(LoginChange::NeedsMaintenance);

@@ -58,9 +58,10 @@ async fn cancel_job(target: &Target<'_>, domain: &str) -> Result<Cancelled> {
     while let Some(page) = target.next_maintained(domain, &mut range).await? {
         let marks = try_join_all(page.iter().map(|address| target.read(Mark::select(address)))).await?;
         let is_new = |(address, mark): (&BareJid, Option<Mark>)| mark?.is_new.then(|| address.clone());
-        let new = Vec::from_iter(page.iter().zip(marks).filter_map(is_new));
+        let mut new = Vec::from_iter(page.iter().zip(marks).filter_map(is_new));
 
         target.begin_maintenance(&new).await?;
+        new.retain(|address| target.may_write(address));
         try_join_all(new.iter().map(|address| erase(target, address))).await?;
         target.flush().await?;
 

@@ -16,6 +16,7 @@ use super::accounts::{REMOVED_HERE, Successor};
 use super::ledger::{self, Units};
 use super::report::Kind;
 use super::spool::Profile;
+use super::store::ELSEWHERE;
 use super::{CONCURRENT_MAX, Import, Result, convert};
 
 /// The bytes of spooled contacts after which the writes go to the store.
@@ -123,9 +124,10 @@ impl Import<'_> {
             return leave_out(&convert::invalid_address(error));
         }
         // The removal clears the rosters. The same entry can belong to a new user of the name by now.
-        if self.owner(&peer).is_some_and(|owner| owner.refusal == Some(REMOVED_HERE)) {
+        // An account that has moved to another site keeps its entries.
+        if let Some(reason @ (REMOVED_HERE | ELSEWHERE)) = self.owner(&peer).and_then(|owner| owner.refusal) {
             units.keep(kind, &peer);
-            return leave_out(REMOVED_HERE);
+            return leave_out(reason);
         }
         match self.successor(&peer).await? {
             Successor::Same => Ok(Some((peer, true))),

@@ -46,6 +46,7 @@ impl Import<'_> {
             None => self.domain_of(source).unwrap_or_else(|| store::OWNER.to_owned()),
         };
         self.warn_about_links(source);
+        self.count_upload(&owner, source.bytes);
         let path = location.path();
         let id = IMPORTED_DAY * DAY + hash64(path.as_bytes()) % IDS;
         if self.target.entry(UPLOADS.table, &owner, id).await?.is_some() {

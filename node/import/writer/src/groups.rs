@@ -45,6 +45,9 @@ impl Import<'_> {
             self.report.left_out(Kind::Group, 1, Address::new(&source.id, &source.domain), reason);
             Ok(())
         };
+        if self.target.is_branch() {
+            return leave_out("Only the primary site changes shared groups. Create the group there.");
+        }
         let domain =
             BareJid::new(&source.domain).map_or_else(|_| source.domain.clone(), |jid| jid.to_string());
         let (id, host) = (GroupId::new(domain, clean_name(&source.id)), &self.target.host);

@@ -20,6 +20,7 @@ pub mod mechanisms;
 mod messages;
 mod nodes;
 pub mod parts;
+mod quota;
 mod removals;
 pub mod report;
 mod rooms;
@@ -28,13 +29,13 @@ mod store;
 
 pub use cancellation::{Cancelled, cancel};
 pub use ledger::{IMPORTS, Listing};
+pub use quota::check_quotas;
 pub use store::{Target, patiently};
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{try_join, try_join_all};
 use jid::BareJid;
@@ -42,7 +43,7 @@ use muster_actors::storage::Storage;
 use muster_cluster::ProcessLock;
 use muster_import::{Address, Progress, Skipped};
 use muster_proto::accounts::AccountEnvironment;
-use muster_proto::domains::{DomainState, Quota};
+use muster_proto::domains::DomainState;
 use muster_proto::hooks::FEATURES;
 use muster_proto::imported::IMPORTED;
 use muster_proto::options::{HostKind, Options};
@@ -112,8 +113,6 @@ pub trait Installation {
     fn serves_uploads_at(&self, host: Option<&str>) -> bool;
     /// The state of the lock on the data directory.
     fn process_lock(&self) -> Option<ProcessLock>;
-    /// The delay of users' work, as a running node reports it. The call can block for a second.
-    fn users_delay(&self) -> Duration;
     /// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
     fn digest_secret(&self, is_dry_run: bool) -> std::result::Result<[u8; 32], String>;
     /// Opens the store of uploaded files.
@@ -164,6 +163,8 @@ struct Import<'a> {
     spool: RefCell<spool::Spool>,
     /// The store of uploaded files. The first file opens it.
     files: OnceCell<FileWriter>,
+    /// The bytes of the imported files, for each domain that has a quota of uploads.
+    upload_bytes: RefCell<BTreeMap<String, u64>>,
     /// The key for digests of plain passwords.
     secret: [u8; 32],
 }
@@ -199,6 +200,7 @@ pub async fn run(
         is_damaged,
         spool,
         files,
+        upload_bytes: RefCell::default(),
         secret,
     };
     import.target.run(import.work(chunks, progress)).await
@@ -208,6 +210,11 @@ impl Import<'_> {
     async fn work(&self, mut chunks: Receiver<Result<Chunk>>, progress: impl Fn(Progress)) -> Result {
         let mut archives = messages::Archives::default();
         let mut has_begun = false;
+        let mut held = Some(quota::HeldChunks::default());
+        let progress = |position: Progress| {
+            self.target.set_progress(position.done, position.total);
+            progress(position);
+        };
         loop {
             let ended = || ImportError::File("the thread that reads the source has ended".into());
             let Chunk { skipped, mut parts, position, is_last, .. } =
@@ -220,6 +227,16 @@ impl Import<'_> {
             has_begun |= !parts.is_empty();
 
             parts.retain(|part| self.includes(part));
+            if let Some(first_chunks) = &mut held {
+                parts = first_chunks.hold(self, parts, position)?;
+                if parts.is_empty() && !is_last {
+                    continue;
+                }
+            }
+            if let Some(first_chunks) = held.take() {
+                first_chunks.release(self, &progress).await?;
+            }
+
             if let Some(Part::Archive(_)) = parts.first() {
                 // The store writes the messages of the chunk before, which this chunk does not read.
                 try_join(self.target.flush(), archives.import(self, parts)).await?;
@@ -228,7 +245,6 @@ impl Import<'_> {
                 self.import_parts(parts).await?;
                 self.target.flush().await?;
             }
-            self.target.set_progress(position.done, position.total);
             progress(position);
             if is_last {
                 break;
@@ -281,6 +297,12 @@ impl Import<'_> {
 
         let addresses = std::slice::from_ref(address);
         self.target.begin_maintenance(addresses).await?;
+        if let Some(reason) = self.target.site_refusal(address).await? {
+            self.update_owner(address, |owner| owner.refusal = Some(reason));
+            self.report.detail("changes", address, reason);
+            return Ok(false);
+        }
+
         let is_same = match (self.options().host(address.domain().as_str()), owner.room) {
             (Some(HostKind::Users), _) => {
                 self.target.account(address).await?.is_some()
@@ -406,9 +428,6 @@ impl Import<'_> {
         if let Some((domain, _)) = found {
             if domain.state == DomainState::Removing {
                 return Err(format!("{host} is being removed."));
-            }
-            if domain.quota != Quota::default() {
-                self.report.warn(format!("{} has a quota. The import does not apply it.", domain.name));
             }
             if !self.hosts.borrow().contains(host) {
                 self.hosts.borrow_mut().insert(host.to_owned());

@@ -107,6 +107,11 @@ impl Import<'_> {
 
     /// Queues the rules that have changed. They are stored before the accounts that need them.
     pub(super) fn store_rules(&self) {
+        // A branch has only a copy of the rules.
+        if self.target.is_branch() {
+            return;
+        }
+
         for (domain, [stored, wanted]) in self.rules.borrow_mut().iter_mut().filter(|(_, [a, b])| a != b) {
             self.target.write("", vec![wanted.write(domain)]);
             stored.clone_from(wanted);
@@ -115,8 +120,16 @@ impl Import<'_> {
 
     /// Tells the operator which mechanisms the domains offer from now on.
     pub(super) fn warn_about_mechanisms(&self) {
-        for (domain, [_, rules]) in self.rules.borrow().iter() {
+        for (domain, [stored, rules]) in self.rules.borrow().iter() {
             let Some(hashes) = &rules.scram else { continue };
+            if self.target.is_branch() && stored.scram != rules.scram {
+                let common = Vec::from_iter(hashes.iter().copied().map(name)).join(",");
+                self.report.warn(format!(
+                    "{domain} offers mechanisms for which imported accounts have no keys, so their apps can fail to log in. \
+                     Run `muster user mechanisms {domain} --offer {common}` at the primary site."
+                ));
+                continue;
+            }
             let offer: Vec<_> = hashes.iter().copied().map(name).chain(["PLAIN"]).collect();
             self.report.warn(format!(
                 "{domain} offers only {}, because imported accounts have no other keys in common. \

@@ -87,6 +87,9 @@ impl Import<'_> {
             return leave_out(INVALID_NAME);
         };
         self.update_owner(&entity, |_| {});
+        if let Some(reason) = self.target.site_refusal(&entity).await? {
+            return leave_out(reason);
+        }
         let section = self.section(&entity, ledger::NODES, false).await?;
         let mut exists = self.has_states(&entity).await?;
         if section.is_empty() && !exists {

@@ -32,7 +32,7 @@ impl Import<'_> {
             if self.missing(&domain.name, HostKind::Users).await?.is_none() {
                 continue;
             }
-            if BareJid::stored(&domain.name).is_ok_and(|domain| self.is_chosen(&domain)) {
+            if !self.target.is_branch() && BareJid::stored(&domain.name).is_ok_and(|it| self.is_chosen(&it)) {
                 self.remove_missing_groups(&domain.name).await?;
             }
             for (host, kind) in domain.hosts().filter(|(_, kind)| *kind != HostKind::Upload) {
@@ -97,6 +97,10 @@ impl Import<'_> {
         if !is_used && host != HostKind::Users {
             self.target.begin_maintenance(std::slice::from_ref(address)).await?;
             is_used = self.is_used(address, &places, is_room).await?;
+        }
+        if let Some(reason) = self.target.site_refusal(address).await? {
+            self.report.detail("removal", address, reason);
+            return Ok(());
         }
 
         let kind = if host == HostKind::Rooms { Kind::Room } else { Kind::Node };

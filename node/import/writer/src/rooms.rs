@@ -81,6 +81,10 @@ impl Import<'_> {
 
     /// Why a room is left out. `is_new`: no earlier run has imported it.
     async fn room_refusal(&self, room: &ImportedRoom, is_new: bool) -> Result<Option<&'static str>> {
+        if let Some(reason) = self.target.site_refusal(&room.room().address).await? {
+            return Ok(Some(reason));
+        }
+
         Ok(match self.target.read(ROOM.raw().get(&room.room().address)).await? {
             _ if !room.room().is_persistent() => {
                 Some("It is temporary, so it ends when its occupants leave.")

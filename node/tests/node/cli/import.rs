@@ -7,18 +7,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use data_encoding::BASE64;
 use muster_actors::storage::{self, Storage};
+use muster_actors::{DELAY_FIELD, MAINTENANCE_REQUESTS, RequestState};
 use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
+use muster_dev::redis::Redis;
 use muster_kit::client::Client;
 use muster_proto::accounts::LOCK;
 use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::machine::{ClusterTime, Timestamp};
 use muster_proto::maintenance::Mark;
+use muster_proto::room::{ROOM, ROOMS};
 use muster_proto::sasl::Credentials;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::roster::ROSTER;
-use muster_proto::store::{Select, Store, Write as StoreWrite};
+use muster_proto::site::homes::HomeState;
+use muster_proto::site::homes::stored::HOME;
+use muster_proto::store::{CLUSTER, Select, Store, Write as StoreWrite};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -176,6 +181,40 @@ impl Server {
         self.scene.says(&[&["import", text(&file)], options].concat(), "")
     }
 
+    /// Writes the files of a Prosody server that has only these persistent rooms.
+    fn prosody_rooms(&self, names: &[&str]) -> PathBuf {
+        let source = self.scene.folder.path().join("prosody");
+        let directory = source.join("conference%2emontague%2elit/config");
+        std::fs::create_dir_all(&directory).unwrap();
+        for name in names {
+            let room = format!(
+                "return {{ [\"_jid\"] = \"{name}@conference.{DOMAIN}\"; [\"_data\"] = {{ [\"persistent\"] = true; }}; }};"
+            );
+            std::fs::write(directory.join(format!("{name}.dat")), room).unwrap();
+        }
+        source
+    }
+
+    fn back_up(&self) -> PathBuf {
+        let file = self.scene.folder.path().join("backup");
+        self.scene.says(&["backup", text(&file)], "");
+        file
+    }
+
+    /// Removes an account, and restores it from a backup as soon as its removal is complete.
+    fn remove_and_restore(&self, account: &str) {
+        let backup = self.back_up();
+        self.scene.says(&["user", "remove", account, "--yes"], "");
+        muster_kit::eventually(|| {
+            let output = self.scene.muster(&["restore", text(&backup), "--only", account], "");
+            output
+                .status
+                .success()
+                .then_some(())
+                .ok_or_else(|| String::from_utf8_lossy(&output.stderr).into_owned())
+        });
+    }
+
     fn imports(&self) -> Value {
         serde_json::from_str::<Value>(&self.scene.says(&["import", "list", "--json"], "")).unwrap()["imports"]
             .take()
@@ -299,6 +338,16 @@ fn an_import_survives_the_death_of_a_node_while_other_users_chat() {
         let mut import = servers[2].begin_import();
         assert_eq!(b.imports()[0]["state"], "running");
         process_c.kill().unwrap();
+
+        // The command still learns how long users wait. The dead node cannot have given the answer to a new question.
+        let is_answered = || {
+            matches!(
+                a.read(MAINTENANCE_REQUESTS.get(CLUSTER, DELAY_FIELD)),
+                Some(RequestState::DelayMillis(_))
+            )
+        };
+        a.write(MAINTENANCE_REQUESTS.remove(CLUSTER, DELAY_FIELD));
+        wait_until(is_answered);
         a.release_name();
         assert_eq!(servers[2].await_end(&mut import), Some(0), "{}", servers[2].import_log());
 
@@ -492,4 +541,167 @@ fn the_erasure_of_a_domain_waits_for_its_import() {
     server.scene.says(&["import", "--cancel", DOMAIN], "");
     wait_until(|| !server.scene.says(&["domain", "list"], "").contains(DOMAIN));
     assert_eq!(server.read(ACCOUNTS.count(DOMAIN)), 0);
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn an_import_or_a_restore_that_exceeds_a_quota_writes_nothing() {
+    let server = Server::new(Scene::new(""));
+    let _node = server.start_with_users();
+    let set_quota = |quota: &str| server.scene.says(&["domain", "set", DOMAIN, "--set", quota], "");
+    let assert_refused = |command: &[&str], numbers: &str| {
+        for options in [&["--dry-run"][..], &[]] {
+            let (code, words) = server.scene.refuses(&[command, options].concat(), "");
+            assert!(code != 0 && words.contains(numbers), "{code} {words}");
+        }
+        assert_eq!(server.imports(), json!([]));
+    };
+
+    // The excess is in a later chunk. The name that exists already counts once.
+    server.scene.says(&["user", "add", &address(0)], &format!("{PASSWORD}\n"));
+    set_quota("quota.accounts_max=299");
+    let accounts = server.scene.file("old.xml", &first_export(USERS));
+    assert_refused(
+        &["import", text(&accounts)],
+        "has 1 accounts and would get 299 more, but its quota is 299",
+    );
+    assert_eq!(server.read(ACCOUNTS.count(DOMAIN)), 1);
+
+    // A run that fills the quota and a run that adds nothing get no warning.
+    for quota in ["quota.accounts_max=4", "quota.accounts_max=2"] {
+        set_quota(quota);
+        let report = server.import(&first_export(4), &[]);
+        assert!(!report.contains("quota"), "{report}");
+        assert_eq!(server.read(ACCOUNTS.count(DOMAIN)), 4);
+    }
+
+    let hall = format!("hall@conference.{DOMAIN}");
+    let rooms = server.prosody_rooms(&["hall", "garden"]);
+    set_quota("quota.rooms_max=1");
+    assert_refused(&["import", text(&rooms)], "has 0 rooms and would get 2 more, but its quota is 1");
+    set_quota("quota.rooms_max=2");
+    server.scene.says(&["import", text(&rooms)], "");
+
+    let backup = server.back_up();
+    server.scene.says(&["room", "remove", &hall], "");
+    wait_until(|| server.read(ROOMS.count(format!("conference.{DOMAIN}"))) == 1);
+    set_quota("quota.rooms_max=1");
+    assert_refused(&["restore", text(&backup), "--only", &hall], "--set quota.rooms_max=2");
+    assert_eq!(server.read(ROOM.raw().get(&hall)), None);
+}
+
+#[test]
+#[ignore = "needs Redis: make test-all"]
+fn an_import_and_a_restore_work_on_redis() {
+    let mut redis = Redis::temporary("").unwrap();
+    redis.start().unwrap();
+    let [server] = members(["node-a"]).map(Server::new);
+    server.scene.edit("path = \"db\"", &format!("kind = 'redis'\naddresses = ['{}']", redis.address));
+    let _node = server.start_with_users();
+
+    server.begin_import().kill().unwrap();
+    server.release_name();
+    server.import(&first_export(USERS), &[]);
+    server.remove_and_restore(&address(0));
+
+    wait_until(|| server.read(ROSTER.count(address(1))) == 1);
+    server.assert_complete(USERS);
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn an_interrupted_import_continues_after_the_restore_of_a_backup() {
+    let old = Server::new(Scene::new(""));
+    let old_node = old.start_with_users();
+    old.begin_import().kill().unwrap();
+    let backup = old.back_up();
+    drop(old_node);
+
+    let server = Server::new(Scene::new(""));
+    server.scene.says(&["restore", text(&backup)], "");
+    let _node = server.start();
+    assert_eq!(server.imports()[0]["domain"], DOMAIN);
+    assert!(refusal(&mut server.enter("juliet@capulet.lit"), &address(0)).contains(OUT_OF_SERVICE));
+    let (_, words) = server.scene.refuses(&["restore", text(&backup), "--only", &address(0)], "");
+    assert!(words.contains("The backup was made during its import"), "{words}");
+
+    server.import(&first_export(USERS), &[]);
+    server.assert_complete(USERS);
+}
+
+/// A primary site and a branch, each with its node. Both serve [`DOMAIN`].
+fn two_sites() -> ([Server; 2], [Process; 2]) {
+    let addresses = [(); 2].map(|()| free_address().to_string());
+    let servers = addresses.each_ref().map(|address| {
+        let server = Server::new(Scene::new(&format!("[sites]\nlisten = '{address}'\n")));
+        server.scene.edit("[auth]", "[auth]\nsecret_file = 'secret'");
+        crate::make_private(server.scene.file("secret", &PASSWORD.repeat(4)));
+        server
+    });
+    let nodes = servers.each_ref().map(Server::start);
+    let [primary, branch] = servers.each_ref().map(|server| &server.scene);
+
+    primary.says(&["domain", "add", DOMAIN], "");
+    primary.says(&["site", "init", "verona", "--address", &addresses[0]], "");
+    let token = primary.says(&["site", "add", "mantua", "--address", &addresses[1]], "");
+    wait_until(|| branch.muster(&["site", "join", &token], "").status.success());
+    wait_until(|| branch.says(&["domain", "list"], "").contains(DOMAIN));
+    (servers, nodes)
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_site_claims_its_new_names_and_leaves_out_those_of_another_site() {
+    const ELSEWHERE: &str = "has its home at another site";
+    let ([primary, branch], _nodes) = two_sites();
+    let add = |server: &Server, user| {
+        server.scene.muster(&["user", "add", &address(user)], &format!("{PASSWORD}\n")).status.success()
+    };
+    wait_until(|| add(&primary, 2));
+    let mut native = primary.enter(&address(2));
+
+    let report = branch.import(&first_export(3), &[]);
+    assert!(report.contains(ELSEWHERE) && report.contains("--offer SCRAM-SHA-1"), "{report}");
+    assert_eq!(branch.read(ACCOUNTS.all_names(DOMAIN)), [address(0), address(1)]);
+    assert!(!add(&primary, 0));
+    native.say(&format!("<message to='{}' type='chat'><body>welcome</body></message>", address(1)));
+    wait_until(|| branch.read(OFFLINE.count(address(1))) == 2);
+
+    let report = primary.import(&first_export(4), &[]);
+    assert!(report.contains(ELSEWHERE), "{report}");
+    assert_eq!(primary.read(ACCOUNTS.all_names(DOMAIN)), [address(2), address(3)]);
+
+    let hall = format!("hall@conference.{DOMAIN}");
+    branch.scene.says(&["import", text(&branch.prosody_rooms(&["hall"]))], "");
+    let report = primary.scene.says(&["import", text(&primary.prosody_rooms(&["hall", "garden"]))], "");
+    assert!(report.contains(ELSEWHERE), "{report}");
+    assert!(branch.read(ROOM.raw().get(&hall)).is_some() && primary.read(ROOM.raw().get(&hall)).is_none());
+
+    branch.remove_and_restore(&address(0));
+    assert_eq!(archived(&mut branch.enter(&address(0))), MESSAGES);
+    assert!(!add(&primary, 0));
+}
+
+#[test]
+#[ignore = "slow: make test-all"]
+fn an_interrupted_import_keeps_its_names_at_its_site_until_it_is_cancelled() {
+    let ([primary, branch], _nodes) = two_sites();
+    let last = address(USERS - 1);
+    let add = |account: &str| primary.scene.muster(&["user", "add", account], &format!("{PASSWORD}\n"));
+
+    // The primary site takes a name after the command has marked it, so only the registrar can refuse it.
+    let mut import = branch.begin_import();
+    assert!(add(&last).status.success());
+    let (_, words) = branch.scene.refuses(&["site", "move", &address(0), "verona"], "");
+    assert!(words.contains(OUT_OF_SERVICE), "{words}");
+    branch.release_name();
+    wait_until(|| branch.read(Mark::select(&last.parse().unwrap())).is_none());
+    import.kill().unwrap();
+    assert_eq!(branch.read(CREDENTIALS.raw().get(&last)), None);
+    assert!(!add(&address(0)).status.success());
+
+    branch.scene.says(&["import", "--cancel", DOMAIN], "");
+    let state = || branch.read(HOME.get(address(0))).and_then(|it| it.record).map(|it| it.state);
+    wait_until(|| state() == Some(HomeState::Removed));
+    wait_until(|| add(&address(0)).status.success());
 }

@@ -151,6 +151,9 @@ impl Homes {
             if !found.is_room() && self.providers.exists(address).await?.is_none() {
                 return Err(HomeError::Busy(format!("The account {address} does not exist.")));
             }
+            if self.is_in_maintenance(address).await? {
+                return Err(HomeError::Busy(accounts::AccountError::InMaintenance.to_string()));
+            }
             self.decide_if(Some(condition), address, begin).await
         })
         .await;

@@ -205,6 +205,10 @@ impl Homes {
                     self.refresh_sites().await?;
                     let confirmed = |site| self.logs.await_confirmed(site, partition_of(address));
                     try_join_all(self.other_sites().into_iter().map(confirmed)).await?;
+                    // A mark can follow the start of the move. At the new home, no command would remove it.
+                    if self.is_in_maintenance(address).await? {
+                        return self.stop_move(address).await.map(drop);
+                    }
                     if !self.is_copy_complete(entry, moving.to).await? {
                         tracing::error!(jid = %self.accounts.redacted(address), "a move is cancelled, because the copy differs from the data");
                         return self.stop_move(address).await.map(drop);

@@ -30,8 +30,10 @@ impl Restore<'_> {
         let json = self.saved.document(address.as_str(), CREDENTIALS.table)?.unwrap_or_default();
         let saved = Credentials { devices: vec![], ..accounts::stored::decode(address, &json) };
         let former = self.target.read(FormerAccount::select(address)).await?;
-        let was_removed =
-            former.is_some() || accounts::removed_at(&self.target.host, address).await?.is_some();
+        // The account can have moved to another site, which then has the record of its removal.
+        let was_removed = self.target.is_site()
+            || former.is_some()
+            || accounts::removed_at(&self.target.host, address).await?.is_some();
         // The record is that of another holder, if the name had one in between.
         let former = former.filter(|former| former.generation == saved.generation);
 

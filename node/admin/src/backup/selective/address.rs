@@ -184,9 +184,12 @@ impl AddressRestore<'_> {
     fn note_gone(&mut self, gone: &BTreeSet<BareJid>) {
         if !gone.is_empty() {
             let names = Vec::from_iter(gone.iter().map(|name| name.as_str())).join(", ");
-            let text = format!(
-                "These contacts or members do not return, because their names are free or have new holders: {names}."
-            );
+            let reason = match self.restore.target.is_site() {
+                true => "are free, have new holders, or belong to another site",
+                false => "are free or have new holders",
+            };
+            let text =
+                format!("These contacts or members do not return, because their names {reason}: {names}.");
             self.plan.note(self.address, text);
         }
     }

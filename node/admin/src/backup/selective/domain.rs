@@ -163,6 +163,13 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// Names the saved groups of the chosen accounts. A branch cannot change them.
+    pub(super) fn note_groups_of_primary(&self, plan: &mut Plan) {
+        for group in self.saved.owners(GROUP_MEMBERS.table) {
+            plan.note(group, "Only the primary site changes this group. Add its missing members there.");
+        }
+    }
+
     /// The settings with which a group returns. `None`: it does not return.
     fn returning_group(
         &self,

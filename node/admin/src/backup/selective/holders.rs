@@ -65,6 +65,9 @@ impl Restore<'_> {
     }
 
     pub(super) async fn holder(&self, address: &BareJid, kind: HostKind) -> Result<Holder, BackupError> {
+        if let Some(reason) = self.target.site_refusal(address).await? {
+            return Ok(Holder::Refused(reason));
+        }
         let (Some(saved), false) = (self.saved_states(address)?, self.has_damaged_record(address)?) else {
             return Ok(Holder::Refused(DAMAGED));
         };

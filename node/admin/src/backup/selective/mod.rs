@@ -21,8 +21,7 @@ use jid::BareJid;
 use muster_actors::storage::Storage;
 use muster_config::Config;
 use muster_import_writer::jobs::JobKind;
-use muster_import_writer::{Installation, Target};
-use muster_proto::accounts::stored::ACCOUNTS;
+use muster_import_writer::{Installation, Target, check_quotas};
 use muster_proto::hooks::Features;
 use muster_proto::maintenance::Mark;
 use muster_proto::options::HostKind;
@@ -227,26 +226,12 @@ impl Restore<'_> {
     }
 
     async fn check_quotas(&self, candidates: &[Candidate]) -> Result<(), BackupError> {
-        let mut new_accounts = BTreeMap::<&str, u64>::new();
-        for candidate in
-            candidates.iter().filter(|it| it.kind == HostKind::Users && it.holder == Holder::None)
-        {
-            *new_accounts.entry(candidate.address.domain().as_str()).or_default() += 1;
+        let mut new = BTreeMap::<&str, u64>::new();
+        for candidate in candidates.iter().filter(|it| it.holder == Holder::None) {
+            *new.entry(candidate.address.domain().as_str()).or_default() += 1;
         }
 
-        for (domain, new) in new_accounts {
-            let Some(quota) = self.config.options.domain(domain).and_then(|it| it.quota.accounts_max) else {
-                continue;
-            };
-            let needed = self.target.read(ACCOUNTS.count(domain)).await? + new;
-            if needed > quota {
-                return Err(refused(format!(
-                    "nothing was restored, because {domain} would have {needed} accounts, and its quota is {quota}. \
-                     Raise the quota, or choose fewer accounts"
-                )));
-            }
-        }
-        Ok(())
+        Ok(check_quotas(self.target, &new).await?)
     }
 
     fn note_returning(&mut self, candidates: &[Candidate]) {
@@ -256,6 +241,15 @@ impl Restore<'_> {
 
     async fn domains(&self, plan: &mut Plan) -> Result<(), BackupError> {
         for (name, record) in &self.scope.domains {
+            if self.target.is_branch() {
+                if record.is_some() {
+                    return Err(refused(format!(
+                        "only the primary site adds domains. Restore {name} there first"
+                    )));
+                }
+                plan.note(name, "Its settings and rules return only by a restore at the primary site.");
+                continue;
+            }
             self.domain(name, record.as_ref(), plan).await?;
         }
         Ok(())
@@ -286,7 +280,10 @@ impl Restore<'_> {
     async fn groups_and_files(&self, candidates: &[Candidate], plan: &mut Plan) -> Result<(), BackupError> {
         let accepted = candidates.iter().filter(|it| !matches!(it.holder, Holder::Refused(_)));
         let accepted: BTreeSet<_> = accepted.map(|it| it.address.clone()).collect();
-        self.groups(&accepted, plan).await?;
+        match self.target.is_branch() {
+            true => self.note_groups_of_primary(plan),
+            false => self.groups(&accepted, plan).await?,
+        }
 
         let domains = || self.scope.domains.keys().map(String::as_str);
         let paths = self.uploads(accepted.iter().map(|address| address.as_str()).chain(domains()))?;

@@ -1,6 +1,6 @@
 //! Reads the records of the chosen addresses from a verified backup.
 //!
-//! A backup has its records in no useful order. So the chosen ones go to a temporary file, and memory holds only their positions.
+//! A backup has its records in no useful order. So the chosen ones go to a temporary file, and memory holds one position for each owner and table.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -130,10 +130,31 @@ impl Row {
 }
 
 /// Adjacent rows of one owner and one table in the temporary file.
+#[derive(Clone, Copy)]
 struct Extent {
-    table: &'static Table,
     start: u64,
     end: u64,
+}
+
+impl Extent {
+    /// The size of the link that precedes each extent in the file. It is the previous extent of the same owner and table.
+    const LINK_BYTES: u64 = 16;
+    /// The link of a first extent.
+    const NONE: Self = Self { start: 0, end: 0 };
+
+    fn previous(self, file: &File) -> io::Result<Option<Self>> {
+        let mut numbers = [[0; 8]; 2];
+        file.read_exact_at(numbers.as_flattened_mut(), self.start - Self::LINK_BYTES)?;
+
+        let [start, end] = numbers.map(u64::from_be_bytes);
+        Ok((end > 0).then_some(Self { start, end }))
+    }
+}
+
+/// The last extent of an owner in one table. The links lead to the others.
+struct LastExtent {
+    table: &'static Table,
+    extent: Extent,
 }
 
 /// The chosen records, by the address, the domain or the group that they belong to.
@@ -142,7 +163,7 @@ struct Extent {
 /// other accounts, by the owner of the roster.
 pub(super) struct SavedRecords {
     file: File,
-    extents: BTreeMap<String, Vec<Extent>>,
+    extents: BTreeMap<String, Vec<LastExtent>>,
     /// The paths of the uploads of these owners, and whether the backup has the file.
     pub(super) uploads: BTreeMap<String, bool>,
 }
@@ -183,18 +204,17 @@ impl SavedRecords {
 
     /// The owners that have rows of this table.
     pub(super) fn owners(&self, table: &'static Table) -> impl Iterator<Item = &str> {
-        let has_table = move |extents: &[Extent]| extents.iter().any(|it| it.table.name == table.name);
+        let has_table = move |extents: &[LastExtent]| extents.iter().any(|it| it.table.name == table.name);
 
         self.extents.iter().filter(move |(_, extents)| has_table(extents)).map(|(owner, _)| owner.as_str())
     }
 
     /// The rows of one owner in one table.
     pub(super) fn rows(&self, owner: &str, table: &'static Table) -> Rows<'_> {
-        let all = self.extents.get(owner).into_iter().flatten();
-        let mut extents: Vec<_> = all.filter(|extent| extent.table.name == table.name).collect();
-        extents.reverse();
+        let mut all = self.extents.get(owner).into_iter().flatten();
+        let last = all.find(|it| it.table.name == table.name).map(|it| it.extent);
 
-        Rows(BufReader::new(ExtentReader { file: &self.file, extents, offset: 0 }))
+        Rows(BufReader::new(ExtentReader { file: &self.file, last, extents: vec![], offset: 0 }))
     }
 
     /// All such rows, for a table that a node also reads as a whole.
@@ -221,7 +241,7 @@ impl SavedRecords {
 struct Spool<'a> {
     output: BufWriter<&'a File>,
     length: u64,
-    extents: BTreeMap<String, Vec<Extent>>,
+    extents: BTreeMap<String, Vec<LastExtent>>,
 }
 
 impl Spool<'_> {
@@ -263,22 +283,28 @@ impl Spool<'_> {
         (field, id): (&str, u64),
         value: &[u8],
     ) -> io::Result<()> {
-        let start = self.length;
+        let tables = self.extents.entry(owner.to_owned()).or_default();
+        let position = tables.iter().position(|it| it.table.name == table.name).unwrap_or_else(|| {
+            tables.push(LastExtent { table, extent: Extent::NONE });
+            tables.len() - 1
+        });
+        let last = &mut tables[position].extent;
+        if last.end == 0 || last.end != self.length {
+            self.output.write_all([last.start, last.end].map(u64::to_be_bytes).as_flattened())?;
+            self.length += Extent::LINK_BYTES;
+            last.start = self.length;
+        }
+
         let numbers = [id, field.len() as u64, value.len() as u64].map(u64::to_be_bytes);
         for part in [numbers.as_flattened(), field.as_bytes(), value] {
             self.output.write_all(part)?;
             self.length += part.len() as u64;
         }
-
-        let extents = self.extents.entry(owner.to_owned()).or_default();
-        match extents.last_mut().filter(|last| last.table.name == table.name && last.end == start) {
-            Some(last) => last.end = self.length,
-            None => extents.push(Extent { table, start, end: self.length }),
-        }
+        last.end = self.length;
         Ok(())
     }
 
-    fn finish(mut self) -> io::Result<BTreeMap<String, Vec<Extent>>> {
+    fn finish(mut self) -> io::Result<BTreeMap<String, Vec<LastExtent>>> {
         self.output.flush()?;
         Ok(self.extents)
     }
@@ -287,14 +313,21 @@ impl Spool<'_> {
 /// Reads some extents as one stream.
 struct ExtentReader<'a> {
     file: &'a File,
+    /// The last extent, until the first read has followed its links.
+    last: Option<Extent>,
     /// The unread extents. The last one is read first.
-    extents: Vec<&'a Extent>,
+    extents: Vec<Extent>,
     /// The bytes of that extent that were read.
     offset: u64,
 }
 
 impl Read for ExtentReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(extent) = self.last {
+            self.last = extent.previous(self.file)?;
+            self.extents.push(extent);
+        }
+
         let Some(&extent) = self.extents.last() else { return Ok(0) };
         let position = extent.start + self.offset;
         let wanted = (extent.end - position).min(buffer.len() as u64) as usize;

@@ -128,13 +128,20 @@ impl Target<'_> {
                 continue;
             }
 
-            let mut writes = self.job_writes(false);
-            writes.push(HEARTBEAT.put(CLUSTER, &now().0));
-            // The pace of the command follows a node that has started.
-            if let Err(error) = try_join(self.send(writes), self.has_nodes()).await {
+            if let Err(error) = self.report().await {
                 return error;
             }
         }
+    }
+
+    async fn report(&self) -> Result {
+        let question = self.read_delay().await?;
+        let mut writes = self.job_writes(false);
+        writes.push(HEARTBEAT.put(CLUSTER, &now().0));
+        writes.extend(question);
+
+        // The pace of the command follows a node that has started.
+        try_join(self.send(writes), self.has_nodes()).await.map(drop)
     }
 
     /// Marks the unfinished jobs as interrupted, and lets the next command start at once.
@@ -144,7 +151,7 @@ impl Target<'_> {
         }
 
         let mut writes = self.job_writes(true);
-        writes.push(HEARTBEAT.clear(CLUSTER));
+        writes.extend([HEARTBEAT.clear(CLUSTER), MAINTENANCE_REQUESTS.clear(CLUSTER)]);
         self.send(writes).await
     }
 }

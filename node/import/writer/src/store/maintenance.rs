@@ -1,10 +1,11 @@
 //! Takes addresses out of service, and returns them: the writer's side of [`muster_proto::maintenance`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::{MAINTENANCE_REQUESTS, MaintenanceRequest, invalidate_snapshots, now};
+use muster_actors::{MAINTENANCE_REQUESTS, MaintenanceRequest, RequestState, invalidate_snapshots, now};
 use muster_cluster::{Epoch, RegisterError, admission};
 use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, with_lock};
 use muster_proto::domains::{DOMAINS, DomainState};
@@ -16,7 +17,8 @@ use muster_proto::store::{CLUSTER, Codec, FieldRange, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{Target, patiently};
+use super::sites::{ELSEWHERE, NOT_PURGED};
+use super::{INTERVAL, Target, patiently};
 use crate::jobs::{JOBS, Job, JobKind, MAINTAINED};
 use crate::{CONCURRENT_MAX, ImportError, Result};
 
@@ -49,11 +51,13 @@ impl Target<'_> {
     ///
     /// Afterwards no node has their data in memory, writes it, or creates or removes such an account. Administrators can still
     /// change credentials, so the command replaces these by compare-and-set. Concurrent calls share their round trips.
+    /// An address that gets a [`Target::site_refusal`] stays in service, and the command must not write it.
     ///
     /// # Errors
     /// The domain is unknown, is being removed, or has an interrupted job of another kind. Or no node confirms, or the store has failed.
     pub async fn begin_maintenance(&self, addresses: &[BareJid]) -> Result {
-        let is_done = || addresses.iter().all(|address| self.may_write(address));
+        let is_decided = |address: &BareJid| self.may_write(address) || self.is_refused(address);
+        let is_done = || addresses.iter().all(is_decided);
         if is_done() {
             return Ok(());
         }
@@ -64,15 +68,25 @@ impl Target<'_> {
             return Ok(());
         }
         self.begin().await?;
+        if self.idle_epoch.get().is_some() && !self.has_nodes().await? {
+            self.check_without_nodes()?;
+        }
         let mut wanted = self.unmarked.take();
         // A round that has failed has taken its addresses from the set.
         wanted.extend(addresses.iter().cloned());
-        let wanted = Vec::from_iter(wanted.into_iter().filter(|address| !self.may_write(address)));
+        let wanted = Vec::from_iter(wanted.into_iter().filter(|address| !is_decided(address)));
         for some in wanted.chunks(CONCURRENT_MAX) {
-            self.list(some).await?;
-            self.mark(some).await?;
+            try_join_all(some.iter().map(|address| self.site_refusal(address))).await?;
+            let accepted = Vec::from_iter(some.iter().filter(|address| !self.is_refused(address)).cloned());
+            self.list(&accepted).await?;
+            self.mark(&accepted).await?;
+            self.yield_to_users().await;
         }
         Ok(())
+    }
+
+    fn is_refused(&self, address: &BareJid) -> bool {
+        self.refusals.borrow().contains_key(address)
     }
 
     /// Returns addresses to service before the end of the run. No queued write may belong to them.
@@ -87,22 +101,40 @@ impl Target<'_> {
         for some in addresses.chunks(CONCURRENT_MAX) {
             // A load is several queries. One that began before the last write must end while it still finds the mark.
             if self.has_nodes().await? {
-                let marks = try_join_all(some.iter().map(|address| self.read(Mark::select(address)))).await?;
+                let marks = try_join_all(some.iter().map(|address| self.mark_of(address))).await?;
                 let request = |(address, mark): (&BareJid, Option<Mark>)| {
                     Some(MaintenanceRequest { address: address.clone(), id: mark?.id })
                 };
-                self.ask_nodes(some.iter().zip(marks).filter_map(request).collect()).await?;
+                self.ask_nodes(some.iter().zip(marks).filter_map(request).collect(), RequestState::End)
+                    .await?;
             }
-
-            let mut entries = Vec::new();
-            for address in some {
-                self.marks.borrow_mut().remove(address);
-                entries.push(MAINTAINED.remove(self.domain_of(address)?, address));
-            }
-            self.send(some.iter().map(Mark::removal).collect()).await?;
-            self.send(entries).await?;
+            self.remove_marks(some).await?;
         }
         Ok(())
+    }
+
+    /// The mark of an address. Only the mark of an earlier run needs a query.
+    async fn mark_of(&self, address: &BareJid) -> Result<Option<Mark>> {
+        let own = self.marks.borrow().get(address).copied();
+        match own {
+            Some(mark) => Ok(Some(mark)),
+            None => self.read(Mark::select(address)).await,
+        }
+    }
+
+    async fn remove_marks(&self, addresses: &[BareJid]) -> Result {
+        if addresses.is_empty() {
+            return Ok(());
+        }
+
+        let mut entries = Vec::new();
+        for address in addresses {
+            self.marks.borrow_mut().remove(address);
+            entries.push(MAINTAINED.remove(self.domain_of(address)?, address));
+        }
+        let checks = addresses.iter().filter_map(|address| self.name_check(address));
+        self.send(checks.chain(addresses.iter().map(Mark::removal)).collect()).await?;
+        self.send(entries).await
     }
 
     /// Stores the queued writes, and returns all addresses of this run to service.
@@ -123,7 +155,7 @@ impl Target<'_> {
             if job.kind != self.kind || self.host.options().domain(&domain).is_none() {
                 continue;
             }
-            let is_released = |address: &BareJid| self.may_write(address) || is_complete(address);
+            let is_released = |it: &BareJid| self.may_write(it) || self.is_refused(it) || is_complete(it);
             if !self.finish_domain(&domain, is_released).await? {
                 unfinished.push(domain);
             }
@@ -147,9 +179,12 @@ impl Target<'_> {
             if !std::mem::replace(&mut are_rules_known, true) {
                 self.begin().await?;
                 let request = BareJid::stored(domain).map(|address| MaintenanceRequest { address, id: 0 });
-                self.ask_nodes(request.into_iter().collect()).await?;
+                // A branch has only a copy of the rules.
+                let request = request.ok().filter(|_| !self.is_branch());
+                self.ask_nodes(request.into_iter().collect(), RequestState::End).await?;
             }
             self.end_maintenance(&page).await?;
+            self.yield_to_users().await;
         }
 
         if self.read(MAINTAINED.count(domain)).await? > 0 {
@@ -237,7 +272,9 @@ impl Target<'_> {
 
             try_join_all(open.iter().map(|address| self.await_name_lock(address))).await?;
             let request = |address: &BareJid| MaintenanceRequest { address: address.clone(), id };
-            self.ask_nodes(open.iter().map(request).collect()).await?;
+            self.ask_nodes(open.iter().map(request).collect(), RequestState::Begin).await?;
+            let refused = Vec::from_iter(open.extract_if(.., |address| self.is_refused(address)));
+            self.remove_marks(&refused).await?;
 
             let found = try_join_all(open.iter().map(|address| self.confirmed_mark(address, id))).await?;
             let mut confirmed = Vec::new();
@@ -286,41 +323,93 @@ impl Target<'_> {
         Ok(())
     }
 
-    /// Stores requests, and waits until nodes have confirmed them, or until it is certain that no node runs.
-    async fn ask_nodes(&self, requests: Vec<MaintenanceRequest>) -> Result {
-        if requests.is_empty() || !self.has_nodes().await? {
+    /// Stores requests, and waits until nodes have confirmed or refused them, or until it is certain that no node runs.
+    async fn ask_nodes(&self, requests: Vec<MaintenanceRequest>, question: RequestState) -> Result {
+        let without_nodes =
+            || if question == RequestState::Begin { self.check_without_nodes() } else { Ok(()) };
+        if requests.is_empty() {
             return Ok(());
         }
-        let mut open = Vec::from_iter(requests.iter().map(MaintenanceRequest::to_string));
-        self.send(open.iter().map(|field| MAINTENANCE_REQUESTS.set(CLUSTER, field, &())).collect()).await?;
+        if !self.has_nodes().await? {
+            return without_nodes();
+        }
+        self.send(requests.iter().map(|request| request.write(&question)).collect()).await?;
 
+        let mut open = BTreeMap::from_iter(requests.into_iter().map(|it| (it.to_string(), it.address)));
         let (mut confirmed_at, mut probed_at) = (Instant::now(), Instant::now());
-        while let Some(first) = open.first() {
+        let mut failure = None;
+        while let Some(first) = open.values().next() {
             if confirmed_at.elapsed() >= WAIT_MAX {
-                let address = first.split_once(' ').map_or(first.as_str(), |(_, address)| address);
-                return Err(ImportError::Refused(format!(
-                    "no node has taken {address} out of service within two minutes. Check that the cluster is healthy and \
+                return Err(ImportError::Refused(failure.unwrap_or_else(|| format!(
+                    "no node has taken {first} out of service within two minutes. Check that the cluster is healthy and \
                      serves that domain, and run the command again: it continues"
-                )));
+                ))));
             }
             if confirmed_at.max(probed_at).elapsed() >= PROBE_INTERVAL {
                 self.look_for_nodes().await?;
                 probed_at = Instant::now();
                 if !self.has_nodes().await? {
-                    return self
-                        .send(open.iter().map(|it| MAINTENANCE_REQUESTS.remove(CLUSTER, it)).collect())
-                        .await;
+                    self.send(open.keys().map(|it| MAINTENANCE_REQUESTS.remove(CLUSTER, it)).collect())
+                        .await?;
+                    return without_nodes();
                 }
             }
 
             sleep(POLL_INTERVAL).await;
-            let left = self.read(MAINTENANCE_REQUESTS.get_many(CLUSTER, &open)).await?;
-            if left.len() < open.len() {
+            let count = open.len();
+            failure = self.read_answers(&mut open, &question).await?.or(failure);
+            if open.len() < count {
                 confirmed_at = Instant::now();
+                failure = None;
             }
-            open = left.into_iter().map(|(field, ())| field).collect();
         }
         Ok(())
+    }
+
+    /// Removes the confirmed and the refused requests from `open`, which has the addresses by their fields.
+    ///
+    /// Repeats the requests that have failed, and returns the error of one.
+    async fn read_answers(
+        &self,
+        open: &mut BTreeMap<String, BareJid>,
+        question: &RequestState,
+    ) -> Result<Option<String>> {
+        let stored = self.read(MAINTENANCE_REQUESTS.get_many(CLUSTER, open.keys())).await?;
+        let mut asked = std::mem::take(open);
+
+        let mut writes = Vec::new();
+        let mut failure = None;
+        for (field, state) in stored {
+            let Some(address) = asked.remove(&field) else { continue };
+            let refusal = match state {
+                RequestState::Elsewhere => Some(ELSEWHERE),
+                RequestState::NotPurged => Some(NOT_PURGED),
+                RequestState::Failed(reason) => {
+                    writes.push(MAINTENANCE_REQUESTS.set(CLUSTER, &field, question));
+                    failure = Some(format!(
+                        "this site could not claim the name {address} within two minutes. {reason} \
+                         Check `muster site status`, and run the command again: it continues"
+                    ));
+                    None
+                }
+                _ => None,
+            };
+            match refusal {
+                Some(reason) => {
+                    writes.push(MAINTENANCE_REQUESTS.remove(CLUSTER, &field));
+                    self.refusals.borrow_mut().insert(address, reason);
+                }
+                None => drop(open.insert(field, address)),
+            }
+        }
+
+        if failure.is_some() {
+            sleep(INTERVAL).await;
+        }
+        if !writes.is_empty() {
+            self.send(writes).await?;
+        }
+        Ok(failure)
     }
 
     /// Notes the epoch if no node runs. The next nodes then load all data from the store, and not from the snapshots of their stop.

@@ -12,6 +12,8 @@
 
 mod lock;
 mod maintenance;
+mod pace;
+mod sites;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -19,13 +21,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
+use muster_actors::AccountService;
 use muster_actors::storage::Storage;
-use muster_actors::{AccountService, pause_after};
 use muster_cluster::Epoch;
 use muster_proto::accounts::stored::{self, CREDENTIALS};
 use muster_proto::hooks::FEATURES;
 use muster_proto::maintenance::{FIELD, Mark};
 use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteTable;
 use muster_proto::site::table::SITES;
 use muster_proto::store::catalogue::Table;
 use muster_proto::store::{CLUSTER, Page, Select, StoreError, Write};
@@ -33,6 +36,8 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::lock::CommandLock;
+use self::pace::Pace;
+pub(crate) use self::sites::ELSEWHERE;
 use super::{ImportError, Installation, Result};
 use crate::jobs::{Job, JobKind};
 
@@ -71,8 +76,11 @@ pub struct Target<'a> {
     indexes: RefCell<Vec<Write>>,
     /// The next batches, each for one owner.
     batches: RefCell<Vec<Vec<Write>>>,
-    /// When the command last asked for the delay of users.
-    paced_at: Cell<Instant>,
+    pace: Pace,
+    /// The table of sites, if the store belongs to a site.
+    sites: Option<SiteTable>,
+    /// The addresses that this site must not change, with the reasons.
+    refusals: RefCell<HashMap<BareJid, &'static str>>,
 }
 
 /// Repeats a request while the store is unavailable.
@@ -93,14 +101,14 @@ impl<'a> Target<'a> {
     /// Checks that no other command uses the store. Writes nothing, and a dry run never does.
     ///
     /// # Errors
-    /// Another command is running, the store belongs to a site, or the store has failed.
+    /// Another command is running, or the store has failed.
     pub async fn open(
         installation: &'a dyn Installation,
         storage: Arc<dyn Storage>,
         kind: JobKind,
         is_dry_run: bool,
     ) -> Result<Self> {
-        let target = Self {
+        let mut target = Self {
             host: AccountService::of_store(storage.clone(), installation.options().clone(), None),
             installation,
             storage,
@@ -115,16 +123,12 @@ impl<'a> Target<'a> {
             marking: Mutex::default(),
             indexes: RefCell::default(),
             batches: RefCell::default(),
-            paced_at: Cell::new(Instant::now()),
+            pace: Pace::new(),
+            sites: None,
+            refusals: RefCell::default(),
         };
 
-        if kind != JobKind::Cancellation && target.read(SITES.get(CLUSTER)).await?.is_some() {
-            return Err(ImportError::Refused(
-                "this store belongs to a site, and the command cannot ask the other sites whether a name is free. \
-                 Nothing was changed"
-                    .into(),
-            ));
-        }
+        target.sites = target.read(SITES.get(CLUSTER)).await?;
         if !is_dry_run {
             target.await_other_command().await?;
         }
@@ -213,21 +217,12 @@ impl<'a> Target<'a> {
             let began = Instant::now();
             self.send(batch).await?;
             if has_nodes {
-                self.pause(began.elapsed()).await;
+                // The nodes get the store for as long as the batch has taken.
+                sleep(began.elapsed().min(INTERVAL)).await;
+                self.yield_to_users().await;
             }
         }
         Ok(())
-    }
-
-    /// Leaves the store to the nodes for as long as a batch has taken, and longer while users wait.
-    async fn pause(&self, batch_time: Duration) {
-        sleep(batch_time.min(INTERVAL)).await;
-
-        let worked = self.paced_at.get().elapsed();
-        if worked >= INTERVAL {
-            sleep(pause_after(worked.min(2 * INTERVAL), self.installation.users_delay())).await;
-            self.paced_at.set(Instant::now());
-        }
     }
 
     /// Runs a query, and waits for a store that is unavailable. The query does not see queued writes.

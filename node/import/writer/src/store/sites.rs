@@ -1,0 +1,86 @@
+//! At a site, a command changes only the addresses whose home is this site.
+//!
+//! The command leaves out the names that the store shows at another home. For all others, the node that confirms the maintenance
+//! asks the registrar. While an address has its mark, it does not move, and its name is not released.
+
+use jid::BareJid;
+use muster_actors::now;
+use muster_proto::options::HostKind;
+use muster_proto::site::SiteId;
+use muster_proto::site::homes::HomeState;
+use muster_proto::site::homes::stored::{self, StoredHome};
+use muster_proto::store::Write;
+
+use super::{Target, patiently};
+use crate::jobs::JobKind;
+use crate::{ImportError, Result};
+
+pub(crate) const ELSEWHERE: &str =
+    "The name has its home at another site. Only a command at that site can change its data.";
+pub(super) const NOT_PURGED: &str =
+    "An earlier account of this name is being removed. Run the command again in a minute.";
+const MOVING: &str = "It is moving between sites. Run the command again when the move has ended.";
+const SERVICE_AT_PRIMARY: &str =
+    "The publish-subscribe service runs at the primary site. Run the command there too.";
+
+impl Target<'_> {
+    /// Whether the store belongs to a site.
+    pub fn is_site(&self) -> bool {
+        self.sites.is_some()
+    }
+
+    /// Whether the store belongs to another site than the primary one. It then has only copies of domains and groups.
+    pub fn is_branch(&self) -> bool {
+        self.sites.as_ref().is_some_and(|table| table.me != SiteId::PRIMARY)
+    }
+
+    /// Why this site must not change an address, as a text for the operator. A cluster that is no site refuses none.
+    ///
+    /// A name that seems free can still be refused by [`Target::begin_maintenance`], so the caller asks again afterwards.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn site_refusal(&self, address: &BareJid) -> Result<Option<&'static str>> {
+        let Some(table) = &self.sites else { return Ok(None) };
+        let known = self.refusals.borrow().get(address).copied();
+        if known.is_some() || self.marks.borrow().contains_key(address) {
+            return Ok(known);
+        }
+
+        let refusal = if self.installation.options().host(address.domain().as_str()) == Some(HostKind::PubSub)
+        {
+            self.is_branch().then_some(SERVICE_AT_PRIMARY)
+        } else {
+            match self.home(address).await?.record().filter(|record| record.is_in_use(table)) {
+                Some(record) if record.home != table.me => Some(ELSEWHERE),
+                Some(record) if record.state != HomeState::Active => Some(MOVING),
+                _ => None,
+            }
+        };
+        self.refusals.borrow_mut().extend(refusal.map(|reason| (address.clone(), reason)));
+        Ok(refusal)
+    }
+
+    async fn home(&self, address: &BareJid) -> Result<StoredHome> {
+        patiently(async || {
+            let [decision, listed] = StoredHome::queries(address);
+            StoredHome::read(address, self.storage.query(decision).await?, self.storage.query(listed).await?)
+        })
+        .await
+    }
+
+    /// Fails if a maintenance cannot begin while no node runs. A cancellation needs no new name.
+    pub(super) fn check_without_nodes(&self) -> Result {
+        let text = "this store belongs to a site, and only a running node can claim names from the other sites. \
+                    Start a node, and run the command again";
+        match self.is_site() && self.kind != JobKind::Cancellation {
+            true => Err(ImportError::Refused(text.into())),
+            false => Ok(()),
+        }
+    }
+
+    /// The write that lets this site release the name, if the maintenance has left no account or room there.
+    pub(super) fn name_check(&self, address: &BareJid) -> Option<Write> {
+        self.is_site().then(|| stored::check(address, now()))
+    }
+}
