@@ -12,8 +12,8 @@ use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;
 use muster_dev::redis::Redis;
 use muster_kit::client::Client;
-use muster_proto::accounts::LOCK;
 use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+use muster_proto::accounts::{LOCK, REMOVALS};
 use muster_proto::archive::ARCHIVE;
 use muster_proto::machine::{ClusterTime, Timestamp};
 use muster_proto::maintenance::Mark;
@@ -21,8 +21,7 @@ use muster_proto::room::{ROOM, ROOMS};
 use muster_proto::sasl::Credentials;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::roster::ROSTER;
-use muster_proto::site::homes::HomeState;
-use muster_proto::site::homes::stored::HOME;
+use muster_proto::site::homes::stored::{self, Decision, HOME};
 use muster_proto::store::{CLUSTER, Select, Store, Write as StoreWrite};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -701,7 +700,11 @@ fn an_interrupted_import_keeps_its_names_at_its_site_until_it_is_cancelled() {
     assert!(!add(&address(0)).status.success());
 
     branch.scene.says(&["import", "--cancel", DOMAIN], "");
-    let state = || branch.read(HOME.get(address(0))).and_then(|it| it.record).map(|it| it.state);
-    wait_until(|| state() == Some(HomeState::Removed));
+    wait_until(|| !branch.read(REMOVALS.contains(DOMAIN, &address(0))));
+
+    // A site releases a name that was unused for ten minutes, so the test moves its last use into the past.
+    let decision = Decision { used: Timestamp(0), ..branch.read(HOME.get(address(0))).unwrap() };
+    branch.write(HOME.put(address(0), &decision));
+    branch.write(stored::check(&address(0).parse().unwrap(), Timestamp(0)));
     wait_until(|| add(&address(0)).status.success());
 }
