@@ -288,6 +288,10 @@ fn refusal(client: &mut Client, to: &str) -> String {
 fn chat(server: &Server, pair: usize, has_ended: &AtomicBool) -> usize {
     let users = ["sender", "receiver"].map(|role| format!("{role}{pair}@capulet.lit"));
     let [mut sender, mut receiver] = users.each_ref().map(|user| server.enter(user));
+    // Without stream management, the death of a node can lose a stanza in transit.
+    for client in [&mut sender, &mut receiver] {
+        client.ask("<enable xmlns='urn:xmpp:sm:3' resume='true'/>", &["<enabled"]);
+    }
 
     let mut count = 0;
     while !has_ended.load(Ordering::Relaxed) {
@@ -295,6 +299,7 @@ fn chat(server: &Server, pair: usize, has_ended: &AtomicBool) -> usize {
         sender.say(&format!("<message to='{}/phone' type='chat'><body>{count}</body></message>", users[1]));
         receiver.until("<body>");
         assert_eq!(receiver.until("</body>"), count.to_string());
+        receiver.say(&format!("<a xmlns='urn:xmpp:sm:3' h='{count}'/>"));
         // The rate stays below the limits of an account.
         std::thread::sleep(Duration::from_millis(100));
     }
