@@ -152,13 +152,20 @@ impl Target<'_> {
                 continue;
             }
 
-            let mut writes = self.job_writes(false);
-            writes.push(HEARTBEAT.put(CLUSTER, &now().0));
-            // The pace of the command follows a node that has started.
-            if let Err(error) = try_join3(self.send(writes), self.has_nodes(), self.check_run()).await {
+            if let Err(error) = self.report().await {
                 return error;
             }
         }
+    }
+
+    async fn report(&self) -> Result {
+        let question = self.read_delay().await?;
+        let mut writes = self.job_writes(false);
+        writes.push(HEARTBEAT.put(CLUSTER, &now().0));
+        writes.extend(question);
+
+        // The pace of the command follows a node that has started.
+        try_join3(self.send(writes), self.has_nodes(), self.check_run()).await.map(drop)
     }
 
     /// Marks the unfinished jobs as interrupted, and lets the next command start at once.
@@ -168,7 +175,7 @@ impl Target<'_> {
         }
 
         let mut writes = self.job_writes(true);
-        writes.push(HEARTBEAT.clear(CLUSTER));
+        writes.extend([HEARTBEAT.clear(CLUSTER), MAINTENANCE_REQUESTS.clear(CLUSTER)]);
         self.send(writes).await
     }
 }
