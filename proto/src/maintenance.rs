@@ -5,6 +5,8 @@
 //!
 //! The writer then asks the nodes to end the machine that they have loaded before. It touches the records only after their confirmation.
 //! A mark never expires. Its writer removes it, or the command that continues or cancels that work.
+//!
+//! The owner of the address stores the idempotency keys of the ended machine beside the mark, in [`KEYS_FIELD`].
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,10 @@ use crate::store::{Codec, Select, Store, Write};
 
 /// The field of [`FEATURES`] that has the mark.
 pub const FIELD: &str = "maintenance";
+/// The field of [`FEATURES`] that has the idempotency keys of the address. It outlasts the mark, and backups omit it.
+pub const KEYS_FIELD: &str = "maintenance-keys";
+/// The fields of [`FEATURES`] that are no data of their address.
+pub const OWN_FIELDS: [&str; 2] = [FIELD, KEYS_FIELD];
 
 /// The mark of an address in maintenance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,8 @@ pub enum KeySource {
     Settled,
     /// The record that this owner has got a routed input. Its successor ignores the record.
     Received { owner: Incarnation },
+    /// The record that a maintenance has refused the input.
+    RefusedInMaintenance,
 }
 
 impl KeySource {
@@ -57,6 +59,7 @@ impl KeySource {
             Self::Delivered { sid } => (u64::MAX - 1, sid.0),
             Self::Settled => (u64::MAX, 0),
             Self::Received { owner } => (u64::MAX - 2, owner.0),
+            Self::RefusedInMaintenance => (u64::MAX - 3, 0),
         }
     }
 }

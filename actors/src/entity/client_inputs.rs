@@ -93,6 +93,14 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles an input that no socket has numbered.
     fn handle_routed(&mut self, input: Input, mut delivery: DeliveryContext, ctx: &mut Context<Self>) {
         let Some(key) = delivery.key else { return self.feed(input, delivery, true, ctx) };
+        let time = tracker_time::<M>(&self.context);
+        if self.was_handled_before_maintenance(&input, key) {
+            return self.confirm_duplicate(delivery, ctx);
+        }
+        if self.refuses_again(&input, key, &delivery, time) {
+            return delivery.completion.settle();
+        }
+
         self.keys.outlast_sessions = self.keys.outlast_sessions || input::outlasts_sessions(&input);
         self.verify_source(&input, key);
 
@@ -100,7 +108,6 @@ impl<M: EntityKind> EntityActor<M> {
             (State::Ready(machine), Input::Stanza(stanza)) => machine.is_new_attempt(stanza),
             _ => false,
         };
-        let time = tracker_time::<M>(&self.context);
         let passing = input::stanza(&input).filter(|it| self.may_pass_on(it));
         let owner = passing.map(|_| self.context.membership.me());
         let (treatment, record) =

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix::Context;
-use muster_cluster::reached;
+use muster_cluster::{Incarnation, reached};
 use muster_proto::machine::SessionId;
 use muster_proto::sm_queue::is_ahead;
 
@@ -27,6 +27,8 @@ struct Waiting {
     /// The number of the last pending effects that a former owner has left with the key of their input.
     last_inherited: Option<u32>,
     after_resumption: BTreeMap<SessionId, ExpectedRepetitions>,
+    /// The node whose [stored keys](super::stored_keys) this entity has loaded.
+    former_owner: Option<Incarnation>,
 }
 
 impl Duplicates {
@@ -42,8 +44,17 @@ impl Duplicates {
         self.0.get_or_insert_default().last_inherited = Some(number);
     }
 
+    pub(super) fn former_owner(&self) -> Option<Incarnation> {
+        self.0.as_ref()?.former_owner
+    }
+
+    pub(super) fn set_former_owner(&mut self, owner: Incarnation) {
+        self.0.get_or_insert_default().former_owner = Some(owner);
+    }
+
+    /// Stored keys verify no source, because a lost entity can have handled later inputs.
     pub(super) fn is_unverified(&self, source: u64) -> bool {
-        self.0.as_ref().is_some_and(|waiting| waiting.unverified_sources.contains(&source))
+        self.0.as_ref().is_some_and(|it| it.former_owner.is_some() || it.unverified_sources.contains(&source))
     }
 
     pub(super) fn set_unverified(&mut self, source: u64) {

@@ -1,4 +1,4 @@
-//! Removes an entity whose state is no longer valid: after a move to another site, or a loss of commits.
+//! Removes an entity whose state is no longer valid: after a move to another site or a loss of commits, or before a maintenance.
 
 use actix::Context;
 use muster_proto::machine::Input;
@@ -15,6 +15,8 @@ use crate::state::stops::STORE;
 pub(super) struct Eviction {
     /// The calls for the next entity at this address.
     calls: Vec<Call>,
+    /// Whether the revocation has begun. Before that, the entity [stores its keys](super::stored_keys).
+    pub(super) is_revoking: bool,
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -29,10 +31,43 @@ impl<M: EntityKind> EntityActor<M> {
             return self.retire_and_forward(ctx);
         }
 
+        self.begin_eviction();
+        self.revoke_for_eviction(ctx);
+    }
+
+    /// See [`Call::EvictForMaintenance`].
+    pub(super) fn evict_for_maintenance(&mut self, ctx: &mut Context<Self>) {
+        let Some(machine) = self.at_rest().filter(|machine| !machine.has_state_to_move()) else { return };
+        let expects_new_attempts = machine.expects_new_attempts();
+
+        let context = &self.context;
+        let mut keys =
+            self.tracker.stored_keys(context.membership.me(), context.tracker_time(), context.clocks().date);
+        // Only this machine knows which messages of the API were refused. Its successor would drop their next attempts.
+        if expects_new_attempts {
+            keys.remove_single();
+        }
+
+        self.begin_eviction();
+        if keys.is_empty() {
+            self.revoke_for_eviction(ctx);
+        } else {
+            self.store_keys(self.keys_write(&keys), 0, ctx);
+        }
+    }
+
+    /// Drops the machine. Later inputs wait for the next entity.
+    fn begin_eviction(&mut self) {
         self.state = State::Gone;
         self.commits = CommitPipeline::default();
         self.detach_writes();
-        self.exit = Exit::Eviction(Box::new(Eviction { calls: self.inbox.take_all() }));
+        self.exit = Exit::Eviction(Box::new(Eviction { calls: self.inbox.take_all(), is_revoking: false }));
+    }
+
+    /// Revokes the replicas of an evicted entity, and then ends it.
+    pub(super) fn revoke_for_eviction(&mut self, ctx: &mut Context<Self>) {
+        let Exit::Eviction(eviction) = &mut self.exit else { return };
+        eviction.is_revoking = true;
 
         // The next entity at this address knows of no replica, and would commit without revoking it.
         self.replica.revoke_all::<M>(&self.context, &self.address);

@@ -62,10 +62,16 @@ impl<M: EntityKind> EntityActor<M> {
             let parts = try_join_all(requests.map(|queries| providers.storage().query_all(queries.to_vec())));
             Ok(parts.await?.into_iter().flatten().collect())
         };
-        ctx.spawn(replies.into_actor(self).map(move |replies, owner, ctx| {
-            let states = replies.as_ref().ok().zip(states).and_then(|(replies, at)| replies.get(at));
-            if let Some(mark) = states.and_then(maintenance::mark_in) {
-                return owner.refuse_in_maintenance(mark, ctx);
+        ctx.spawn(replies.into_actor(self).map(move |mut replies, owner, ctx| {
+            let states = replies.as_mut().ok().zip(states).and_then(|(replies, at)| replies.get_mut(at));
+            if let Some(states) = states {
+                let keys = owner.take_stored_keys(states);
+                if let Some(mark) = maintenance::mark_in(states) {
+                    return owner.refuse_in_maintenance(mark, keys, ctx);
+                }
+                if let Some(keys) = keys {
+                    owner.restore_keys(keys);
+                }
             }
 
             let may_retry =

@@ -102,7 +102,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.exit = Exit::None;
             // The mailbox counts the present call until it is handled.
             ctx.run_later(Duration::ZERO, |owner, ctx| _ = owner.try_end(ctx));
-        } else if self.exit.is_eviction() && self.replica.is_quiet() {
+        } else if matches!(&self.exit, Exit::Eviction(it) if it.is_revoking) && self.replica.is_quiet() {
             Self::finish_eviction(ctx);
         }
     }

@@ -1,14 +1,21 @@
 //! An entity whose records have the mark of a [maintenance]. It never gets a machine.
 //!
 //! Only such a load confirms a request. It proves that the owner has no machine and no replica, and each later load sees the mark too.
+//! The [stored keys](super::stored_keys) decide about repeated inputs.
 
-use actix::Context;
+use std::collections::VecDeque;
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_proto::hooks::FEATURES;
 use muster_proto::machine::{Input, SessionRequest, ToSocket};
 use muster_proto::maintenance::{self, Mark};
 use muster_proto::store::{Query, Reply};
 
+use super::stored_keys::{is_handled, refusal_key};
 use super::{Call, EntityActor, EntityKind, State, input};
+use crate::delivery::completion::DeliveryContext;
+use crate::delivery::tracker::{DeliveryTracker, StoredKeys};
+use crate::runtime::mailbox::Envelope;
 use crate::state::maintenance::MaintenanceRequest;
 use crate::storage::Retry;
 
@@ -25,9 +32,14 @@ pub(super) fn mark_in(states: &Reply) -> Option<Mark> {
 }
 
 impl<M: EntityKind> EntityActor<M> {
-    /// Refuses the waiting calls, and ends the entity. An order that changes data stays recorded in the store, and is repeated.
-    pub(super) fn refuse_in_maintenance(&mut self, mark: Mark, ctx: &mut Context<Self>) {
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+    /// Refuses the waiting calls, except the repetitions of handled inputs. Then ends the entity.
+    pub(super) fn refuse_in_maintenance(
+        &mut self,
+        mark: Mark,
+        keys: Option<StoredKeys>,
+        ctx: &mut Context<Self>,
+    ) {
+        let State::Loading(envelopes) = &self.state else { return };
 
         let is_asked = envelopes
             .iter()
@@ -38,25 +50,78 @@ impl<M: EntityKind> EntityActor<M> {
             drop(self.write(vec![request.removal()], Retry::UntilTimeout));
         }
 
-        let error = maintenance::refusal();
-        for envelope in self.retire_or_reload(envelopes, ctx) {
-            match &envelope.body {
-                Call::Input(Input::Login { socket, request: SessionRequest::Bind { .. }, .. }, _) => {
-                    self.context.send_to_socket(*socket, ToSocket::Refused(error.clone()));
-                }
-                Call::Input(Input::Stanza(stanza) | Input::Undelivered(stanza), delivery) => {
-                    self.context.route_error(stanza, error.clone(), delivery);
-                }
-                Call::Input(Input::Order(_), _) => {}
-                _ => {
-                    self.refuse_all([envelope].into(), error.condition);
-                    continue;
-                }
+        let former_owner = keys.as_ref().map_or_else(|| self.context.membership.me(), |keys| keys.owner);
+        let mut tracker = DeliveryTracker::default();
+        if let Some(keys) = keys {
+            tracker.restore_keys(keys);
+        }
+
+        let time = self.context.tracker_time();
+        let (mut are_handled, mut has_new_refusal) = (Vec::new(), false);
+        for envelope in envelopes {
+            let Call::Input(input, delivery) = &envelope.body else { continue };
+            let is_handled = delivery.key.is_some_and(|key| is_handled(&tracker, former_owner, input, key));
+            if let Some(refusal) =
+                delivery.key.filter(|_| !is_handled).and_then(|key| refusal_key(input, key))
+            {
+                has_new_refusal |= !tracker.record(refusal, time);
             }
-            if let Call::Input(_, delivery) = envelope.body {
-                delivery.completion.settle();
+            are_handled.push(is_handled);
+        }
+        if !has_new_refusal {
+            return self.answer_in_maintenance(are_handled, ctx);
+        }
+
+        // After a failure of the store, the inputs are refused without a record, as they are after a failed load.
+        let keys = tracker.stored_keys(former_owner, time, self.context.clocks().date);
+        let written = self.write(vec![self.keys_write(&keys)], Retry::UntilTimeout);
+        ctx.spawn(
+            written.into_actor(self).map(move |_, owner, ctx| owner.answer_in_maintenance(are_handled, ctx)),
+        );
+    }
+
+    /// Answers the oldest inputs. `are_handled` tells for each whether it is a duplicate. Later inputs need another load.
+    fn answer_in_maintenance(&mut self, are_handled: Vec<bool>, ctx: &mut Context<Self>) {
+        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let is_input = |envelope: &Envelope<Call>| matches!(envelope.body, Call::Input(..));
+
+        let mut are_handled = are_handled.into_iter();
+        let mut rest = VecDeque::new();
+        for envelope in envelopes {
+            let is_handled = if is_input(&envelope) { are_handled.next() } else { None };
+            let Some(is_handled) = is_handled else {
+                rest.push_back(envelope);
+                continue;
+            };
+            match envelope.body {
+                Call::Input(_, delivery) if is_handled => delivery.completion.settle(),
+                Call::Input(input, delivery) => self.refuse_input(input, delivery),
+                _ => {}
             }
         }
+
+        if rest.iter().any(is_input) {
+            self.state = State::Loading(rest);
+            return self.begin_loading(ctx);
+        }
+        let rest = self.retire_or_reload(rest, ctx);
+        self.refuse_all(rest, maintenance::refusal().condition);
+    }
+
+    /// An order that changes data stays recorded in the store, and is repeated.
+    fn refuse_input(&self, input: Input, delivery: DeliveryContext) {
+        let error = maintenance::refusal();
+        match &input {
+            Input::Login { socket, request: SessionRequest::Bind { .. }, .. } => {
+                self.context.send_to_socket(*socket, ToSocket::Refused(error));
+            }
+            Input::Stanza(stanza) | Input::Undelivered(stanza) => {
+                self.context.route_error(stanza, error, &delivery);
+            }
+            Input::Order(_) => {}
+            _ => return self.context.refuse(input, error.condition, delivery),
+        }
+        delivery.completion.settle();
     }
 
     /// Whether no other node can have this entity, or can send it here.

@@ -39,6 +39,7 @@ mod resumptions;
 mod session_count;
 mod size;
 mod socket_copies;
+mod stored_keys;
 mod timer;
 mod trace;
 pub mod unacked_inputs;
@@ -220,7 +221,8 @@ impl<M: EntityKind> EntityActor<M> {
                 | Call::ReportRest(_)
                 | Call::ReportWork(_)
                 | Call::Evict
-                | Call::EvictAtRest(_) => {}
+                | Call::EvictAtRest(_)
+                | Call::EvictForMaintenance => {}
             }
         }
     }
@@ -280,6 +282,7 @@ impl<M: EntityKind> EntityActor<M> {
             Call::ReportWork(answer) => _ = self.has_work().then(|| answer.send(())),
             Call::Evict => self.evict(ctx),
             Call::EvictAtRest(answer) => self.evict_at_rest(answer, ctx),
+            Call::EvictForMaintenance => self.evict_for_maintenance(ctx),
             Call::Discard(_) => {
                 self.state = State::Gone;
                 self.inbox = Inbox::default();

@@ -116,6 +116,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         false
     }
 
+    /// Whether [`Self::is_new_attempt`] depends on state that the store lacks.
+    fn expects_new_attempts(&self) -> bool {
+        false
+    }
+
     /// Whether the machine has been created. A room needs its name for that.
     fn exists(&self) -> bool {
         true

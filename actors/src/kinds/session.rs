@@ -31,6 +31,10 @@ impl EntityKind for Session {
         Self::is_new_attempt(self, stanza)
     }
 
+    fn expects_new_attempts(&self) -> bool {
+        Self::expects_new_attempts(self)
+    }
+
     fn question(&self, input: &Input, asked: &[String], env: &Env<'_>) -> Option<Question> {
         Question::at_account(self, input, asked, env)
     }

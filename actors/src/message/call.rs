@@ -49,6 +49,8 @@ pub enum Call {
     Evict,
     /// As `Evict`, if the entity has no sessions, occupants or unfinished work. Only then it answers.
     EvictAtRest(tokio::sync::oneshot::Sender<()>),
+    /// As `EvictAtRest`, but the entity first stores its idempotency keys for its successors.
+    EvictForMaintenance,
     /// The slot was lost, or the node was removed from the cluster: end at once and drop all state. The sender is dropped at that moment.
     Discard(Option<tokio::sync::mpsc::Sender<()>>),
 }

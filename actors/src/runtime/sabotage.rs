@@ -11,6 +11,8 @@ pub const REPLICAS_STAY: &str = "replicas-stay";
 pub const TOKENS_STAY: &str = "tokens-stay";
 /// Repeated messages are handled again.
 pub const DEDUP_OFF: &str = "dedup-off";
+/// An entity ignores the idempotency keys that a maintenance has stored.
+pub const MAINTENANCE_FORGETS_KEYS: &str = "maintenance-forgets-keys";
 /// A new owner takes the copies on the nodes of its sockets for empty.
 pub const SOCKET_COPIES_EMPTY: &str = "socket-copies-empty";
 /// The admission queue admits each connection at once, so handshakes run in the order of arrival.

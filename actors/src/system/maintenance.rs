@@ -11,7 +11,6 @@ use muster_proto::imported::Imported;
 use muster_proto::machine::Order;
 use muster_proto::maintenance::Mark;
 use muster_proto::store::{CLUSTER, FieldRange, Store, StoreError};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::System;
@@ -90,8 +89,7 @@ async fn end_entity(context: &Arc<NodeContext>, request: &MaintenanceRequest) ->
         until_safe(|done| context.order_here(address, Order::Relocate, DeliveryContext::new(done, None)));
     // The request stays open in any case, so the outcomes do not matter.
     _ = timeout(ANSWER_TIME_MAX, handled).await;
-    let (answer, _) = oneshot::channel();
-    registry.call_if_running(slot, address, Call::EvictAtRest(answer));
+    registry.call_if_running(slot, address, Call::EvictForMaintenance);
     Ok(())
 }
 

@@ -1,6 +1,10 @@
 //! Reloads accounts, rooms and publish-subscribe nodes after the store has lost writes that no node can repeat.
 //!
 //! Otherwise users would see changes that the next restart removes. Settings, groups and domains follow the store by themselves.
+//!
+//! Unlike a maintenance, a reload forgets the idempotency keys of an entity. A key says that the effects of its input are safe, and the store
+//! may have lost them. So a repetition runs again: a message can arrive twice, but a key cannot drop its last copy.
+//! An account still drops a repeated message that its archive has.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

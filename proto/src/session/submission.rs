@@ -89,6 +89,11 @@ impl Session {
             }
     }
 
+    /// Whether a known idempotency key can belong to a [new attempt](Self::is_new_attempt).
+    pub fn expects_new_attempts(&self) -> bool {
+        self.features.get::<RefusedSubmissions>().is_some_and(|it| !it.0.is_empty())
+    }
+
     /// Sends the message in an envelope, or records a refusal. Returns whether the stanza was an envelope.
     pub(super) fn handle_awaited(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let refused = |is_added| {

@@ -1,6 +1,7 @@
 //! The delivery tracker of an entity: inputs that it has handled, and effects that are not safe yet. The backup holds a copy.
 
 mod receivers;
+mod stored;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::receivers::ReceiverLog;
 pub use self::receivers::{Difference, is_long};
+pub use self::stored::StoredKeys;
 use crate::delivery::completion::{ADJACENT_SOURCES, IdempotencyKey};
 use crate::delivery::input::{is_direct, is_response};
 use crate::delivery::key_source::KeySource;

@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use muster_actors::storage::{Position, Record, ScanError};
+use muster_proto::hooks::FEATURES;
+use muster_proto::maintenance;
 use muster_proto::store::{StoreError, catalogue};
 
 pub use create::create;
@@ -112,6 +114,7 @@ fn is_of_processes(record: &Record<'_>) -> bool {
         (name, Position::Field(field)) if name == acme::CERTIFICATES.name => {
             acme::is_of_processes(record.owner, field)
         }
+        (name, Position::Field(field)) if name == FEATURES.name => field == maintenance::KEYS_FIELD,
         (name, _) => catalogue::find(name).is_some_and(|table| !table.backup),
     }
 }

@@ -300,13 +300,13 @@ impl Import<'_> {
         Ok(is_same)
     }
 
-    /// Whether an address has stored states, apart from the mark of a maintenance.
+    /// Whether an address has stored states, apart from the fields of a maintenance.
     async fn has_states(&self, address: &BareJid) -> Result<bool> {
         let names = self
             .target
-            .read(FEATURES.names(address, FieldRange { limit: 2, ..FieldRange::default() }))
+            .read(FEATURES.names(address, FieldRange { limit: 3, ..FieldRange::default() }))
             .await?;
-        Ok(names.iter().any(|name| name != muster_proto::maintenance::FIELD))
+        Ok(names.iter().any(|name| !muster_proto::maintenance::OWN_FIELDS.contains(&name.as_str())))
     }
 
     /// Imports parts of one kind.

@@ -175,8 +175,9 @@ impl Import<'_> {
         for table in [ROSTER.table, PRIVATE.table, FEATURES.table, AFFILIATIONS.table] {
             let all = table.map().names(address, FieldRange { limit: usize::MAX, ..FieldRange::default() });
             let fields = self.target.read(all).await?.into_iter().map(Position::Field);
-            let mark = Position::Field(maintenance::FIELD.to_owned());
-            let fields = fields.filter(|field| table.name != FEATURES.name || *field != mark);
+            let of_maintenance = maintenance::OWN_FIELDS.map(|field| Position::Field(field.to_owned()));
+            let fields =
+                fields.filter(|field| table.name != FEATURES.name || !of_maintenance.contains(field));
             // The key of a room is no unit.
             let permitted = usize::from(is_room && table.name == FEATURES.name);
             if fields.filter(|field| !known.contains(&(table.name, field))).count() > permitted {

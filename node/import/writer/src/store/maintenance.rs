@@ -9,7 +9,7 @@ use muster_cluster::{Epoch, RegisterError, admission};
 use muster_proto::accounts::{AccountEnvironment, AccountError, LOCK, with_lock};
 use muster_proto::domains::{DOMAINS, DomainState};
 use muster_proto::hooks::FEATURES;
-use muster_proto::maintenance::Mark;
+use muster_proto::maintenance::{Mark, OWN_FIELDS};
 use muster_proto::options::HostKind;
 use muster_proto::room::ROOM;
 use muster_proto::store::{CLUSTER, Codec, FieldRange, StoreError};
@@ -267,7 +267,11 @@ impl Target<'_> {
         let exists = match self.host.options().host(address.domain().as_str()) {
             Some(HostKind::Users) => self.account(address).await?.is_some(),
             Some(HostKind::Rooms) => self.read(ROOM.raw().get(address)).await?.is_some(),
-            _ => self.read(FEATURES.count(address)).await? > 1,
+            _ => {
+                let range = FieldRange { limit: OWN_FIELDS.len() + 1, ..FieldRange::default() };
+                let names = self.read(FEATURES.names(address, range)).await?;
+                names.iter().any(|name| !OWN_FIELDS.contains(&name.as_str()))
+            }
         };
         Ok(Some(Mark { id, is_new: mark.is_new || !exists }))
     }

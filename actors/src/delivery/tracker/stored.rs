@@ -1,0 +1,59 @@
+//! The handled inputs of a tracker in the store. Only a [maintenance](muster_proto::maintenance) stores them.
+
+use muster_cluster::Incarnation;
+use muster_proto::machine::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{DeliveryTracker, SOURCES_MAX, Source, TrackerTime, VALID_SECONDS, range_of, seconds};
+
+/// The idempotency keys of an entity that has ended. They expire as they do in a tracker.
+#[derive(Serialize, Deserialize)]
+pub struct StoredKeys {
+    /// The node that has run the entity: see [`KeySource::Received`](crate::delivery::key_source::KeySource::Received).
+    pub owner: Incarnation,
+    /// The date of the write. The cluster time can begin again after the death of all nodes.
+    date: Timestamp,
+    /// At most [`SOURCES_MAX`] entries.
+    sources: Vec<Source>,
+}
+
+impl StoredKeys {
+    /// Whether no key is left.
+    pub fn is_empty(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// Removes the sources that have been silent for longer than the retention.
+    pub fn expire(&mut self, time: TrackerTime, date: Timestamp) {
+        let age_seconds = date.0.saturating_sub(self.date.0) / 1_000;
+        let is_valid = age_seconds <= u64::from(VALID_SECONDS.saturating_add(time.retention_seconds));
+
+        self.sources.retain(|source| is_valid && source.at >= time.horizon());
+        for source in &mut self.sources {
+            source.at = source.at.min(seconds(time.now));
+        }
+    }
+
+    /// Removes the keys that can be [single](crate::delivery::completion::IdempotencyKey::is_single).
+    pub fn remove_single(&mut self) {
+        self.sources.retain(|source| !source.numbers.has_only(1));
+    }
+}
+
+impl DeliveryTracker {
+    /// The newest sources within the retention. `owner` is the node that has handled their inputs.
+    pub fn stored_keys(&self, owner: Incarnation, time: TrackerTime, date: Timestamp) -> StoredKeys {
+        let all = self.sources.iter().chain(self.large.iter().flat_map(|large| large.sources.values()));
+        let mut sources = Vec::from_iter(all.filter(|source| source.at >= time.horizon()).cloned());
+
+        sources.sort_by_key(|source| std::cmp::Reverse(source.at));
+        sources.truncate(SOURCES_MAX);
+        StoredKeys { owner, date, sources }
+    }
+
+    /// Gives stored keys to a tracker that has recorded nothing. Its records do not count as complete for that earlier time.
+    pub fn restore_keys(&mut self, keys: StoredKeys) {
+        self.sources = keys.sources;
+        self.sources.sort_by_key(|source| range_of(source.name));
+    }
+}
