@@ -16,6 +16,7 @@ mod impaired;
 mod leftovers;
 mod limits;
 mod links;
+mod maintenance;
 mod outages;
 mod overload;
 mod partitions;
@@ -29,6 +30,7 @@ mod shared_addresses;
 mod sleep;
 mod socket_copies;
 mod storms;
+mod suspension;
 
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ fn account() -> BareJid {
 }
 
 /// Runs an operation on the account at that node. Returns whether it has succeeded.
-async fn operate(scene: &FaultTargets, place: HostId, operation: Operation) -> bool {
+pub(super) async fn operate(scene: &FaultTargets, place: HostId, operation: Operation) -> bool {
     let (answer, answered) = oneshot::channel();
     scene.nodes.spawn(place, async move |system: System| {
         answer.send(system.accounts().operate(&account(), operation).await.is_ok()).unwrap();

@@ -27,18 +27,18 @@ fn address_at<const N: usize>(
 }
 
 /// Creates an account that has this owner and this backup node. Returns its local part.
-async fn account_at(scene: &FaultTargets, nodes: [HostId; 2], prefix: &str) -> String {
+pub(super) async fn account_at(scene: &FaultTargets, nodes: [HostId; 2], prefix: &str) -> String {
     let address = address_at(scene, nodes, |number| format!("{prefix}{number}@{DOMAIN}"));
     scene.store.put(Batch::unfenced(vec![crate::runner::account(&address)])).await;
     address.split_once('@').unwrap().0.to_owned()
 }
 
-fn room_at<const N: usize>(scene: &FaultTargets, nodes: [HostId; N]) -> String {
+pub(super) fn room_at<const N: usize>(scene: &FaultTargets, nodes: [HostId; N]) -> String {
     address_at(scene, nodes, |number| format!("r{number}@conference.{DOMAIN}"))
 }
 
 /// A new user enters the room. The first node has the account and the connection.
-async fn occupant(scene: &FaultTargets, nodes: [HostId; 2], room: &str, nick: &str) -> User {
+pub(super) async fn occupant(scene: &FaultTargets, nodes: [HostId; 2], room: &str, nick: &str) -> User {
     let account = account_at(scene, nodes, nick).await;
     let user = User::connect(scene, nodes[0], &account, "r").await.unwrap();
     user.enter(room, nick).await;
