@@ -14,7 +14,6 @@ use muster_proto::maintenance::Mark;
 use muster_proto::options::HostKind;
 use muster_proto::site::Location;
 use muster_proto::store::{CLUSTER, Store, StoreError, Write};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::System;
@@ -137,8 +136,7 @@ async fn end_entity(
         until_safe(|done| context.order_here(address, Order::Relocate, DeliveryContext::new(done, None)));
     // The request stays open in any case, so the outcomes do not matter.
     _ = timeout(ANSWER_TIME_MAX, handled).await;
-    let (answer, _) = oneshot::channel();
-    registry.call_if_running(slot, address, Call::EvictAtRest(answer));
+    registry.call_if_running(slot, address, Call::EvictForMaintenance);
     Ok(None)
 }
 
