@@ -141,11 +141,11 @@ fn call<Args: FromRequest + 'static>(
 }
 
 macro_rules! operations {
-    ($(#[doc = $summary:literal] $method:ident $path:literal $permission:expr => $handler:path;)*) => {
+    ($($(#[doc = $summary:literal])+ $method:ident $path:literal $permission:expr => $handler:path;)*) => {
         &[$(Operation {
             method: stringify!($method),
             path: $path,
-            summary: $summary,
+            summary: concat!($($summary),+),
             handler: stringify!($handler),
             permission: $permission,
             route: web::$method,
